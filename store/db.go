@@ -140,13 +140,19 @@ func (db *DB) View(fn func(*Tx) error) (err error) {
 // nil. On any error (of fn: returned as it is; of the disk: ErrFull where it
 // is full) nothing of it is stored, but for ErrUncertain. Revisions and
 // sequences seen in a transaction that failed may be handed out again.
-func (db *DB) Update(fn func(*Tx) error) (err error) {
+func (db *DB) Update(fn func(*Tx) error) error { return db.update(fn, true) }
+
+// Amend is Update for a fn that mostly finds nothing to write: then the disk is left alone,
+// and success says nothing about it.
+func (db *DB) Amend(fn func(*Tx) error) error { return db.update(fn, false) }
+
+func (db *DB) update(fn func(*Tx) error, always bool) (err error) {
 	if why := db.broken.Load(); why != nil {
 		return *why
 	}
 	defer db.recoverDamage(&err, damageOnly)()
 	return db.begin(true, func(tx *Tx) error {
-		if err := fn(tx); err != nil {
+		if err := fn(tx); err != nil || !always && !tx.wrote {
 			return err
 		}
 		return db.commit(tx.bolt)

@@ -256,3 +256,19 @@ func TestMisuse(t *testing.T) {
 		t.Errorf("second Close: %v", err)
 	}
 }
+
+func TestAmendCommitsOnlyWhatWrites(t *testing.T) {
+	db := newTest(t)
+	commits := func() (id int) {
+		view(t, db, func(tx *Tx) error { id = tx.bolt.ID(); return nil })
+		return id
+	}
+	before := commits()
+	if err := db.Amend(func(tx *Tx) error { _, err := guests.List(tx, ""); return err }); err != nil || commits() != before {
+		t.Errorf("reading: %v, %d commits", err, commits()-before)
+	}
+	if err := db.Amend(func(tx *Tx) error { _, err := guests.Put(tx, "a", guest{}); return err }); err != nil {
+		t.Fatal(err)
+	}
+	view(t, db, func(tx *Tx) error { _, err := guests.Get(tx, "a"); return err })
+}

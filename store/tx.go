@@ -11,7 +11,8 @@ import (
 // Tx is a running transaction. It is only valid inside the function given to
 // View or Update, and only on its goroutine.
 type Tx struct {
-	bolt *bolt.Tx
+	bolt  *bolt.Tx
+	wrote bool // or may have
 }
 
 // read returns a bucket, nil where nothing was ever written to it.
@@ -30,6 +31,7 @@ func (tx *Tx) write(bucket []byte) (*bolt.Bucket, error) {
 	if !tx.bolt.Writable() {
 		return nil, fmt.Errorf("write %s: %w", name(bucket), ErrReadOnly)
 	}
+	tx.wrote = true
 	b, err := tx.bolt.CreateBucketIfNotExists(bucket)
 	if err != nil {
 		return nil, fmt.Errorf("write %s: %w", name(bucket), err)

@@ -221,7 +221,7 @@ func (x *Exchange) Learn(theirs Knowledge) error {
 		x.Heard(theirs.State, theirs.Kept)
 	}
 	news := map[string]records.Guest{}
-	err := x.db.Update(func(tx *store.Tx) error {
+	err := x.db.Amend(func(tx *store.Tx) error {
 		for id, record := range theirs.Guests {
 			row, err := records.Guests.Get(tx, id)
 			known := err == nil
