@@ -1,10 +1,6 @@
 package records
 
 import (
-	"crypto/sha256"
-	"io"
-	"os"
-
 	"vmctl/snapshot/wire"
 )
 
@@ -67,16 +63,4 @@ type TrialVerdict struct {
 	QEMU   string `msgpack:"qemu"`
 	Loads  bool   `msgpack:"loads"`
 	Reason string `msgpack:"reason"`
-}
-
-// SumFile is how a file is told from another: its size and SHA-256.
-func SumFile(path string) (size int64, sum []byte, err error) {
-	file, err := os.Open(path)
-	if err != nil {
-		return 0, nil, err
-	}
-	defer file.Close()
-	hash := sha256.New()
-	size, err = io.Copy(hash, file)
-	return size, hash.Sum(nil), err
 }
