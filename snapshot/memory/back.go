@@ -12,7 +12,7 @@ import (
 func EncodeRuns(image io.ReaderAt, runs []Run, emit func(Chunk) error) (sum Summary, err error) {
 	e, digest, page := &Encoder{pages: make([]byte, 0, blockSize)}, NewDigest(), make([]byte, PageSize)
 	flush := func() error {
-		chunk := e.chunk(false)
+		chunk := e.chunk(false, false)
 		digest.Add(chunk)
 		sum.Chunks++
 		sum.Bytes += uint64(len(chunk))

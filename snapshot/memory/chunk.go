@@ -11,7 +11,7 @@ import (
 // A chunk, little-endian:
 //
 //	u64 xxhash64 of all that follows
-//	u8  version, u8 flags (1: payload is zstd), u16 zero
+//	u8  version, u8 flags (1: payload is zstd, 2: S2), u16 zero
 //	u32 number of runs, u32 payload length as stored, u32 payload length as pages
 //	per run: u64 first page, u32 pages with the top bit set for zero pages
 //	payload: the pages of the runs that are not zero, in order
@@ -20,6 +20,7 @@ const (
 	chunkHeader  = 8 + 4 + 3*4
 	runSize      = 12
 	flagZstd     = 1
+	flagS2       = 2
 	zeroBit      = 1 << 31
 
 	// maxRuns bounds the list of a chunk; zero runs have no payload to do so.
@@ -65,7 +66,7 @@ func parse(chunk Chunk, pages uint64, parts []part) (_ []part, payload []byte, r
 	if sum := xxhash.Sum64(chunk[8:]); sum != chunk.sum() {
 		return bad("checksum %016x, expected %016x", sum, chunk.sum())
 	}
-	if chunk[8] != chunkVersion || chunk[9]&^flagZstd != 0 || chunk[10] != 0 || chunk[11] != 0 {
+	if chunk[8] != chunkVersion || chunk[9] > flagS2 || chunk[10] != 0 || chunk[11] != 0 {
 		return bad("version %d, flags %x", chunk[8], chunk[9])
 	}
 	runs := binary.LittleEndian.Uint32(chunk[12:])
@@ -87,7 +88,7 @@ func parse(chunk Chunk, pages uint64, parts []part) (_ []part, payload []byte, r
 		}
 		parts = append(parts, p)
 	}
-	if filled != uint64(size) || (chunk[9]&flagZstd == 0 && stored != size) {
+	if filled != uint64(size) || (chunk[9] == 0 && stored != size) {
 		return bad("%d bytes of pages announced, %d in its runs, %d stored", size, filled, stored)
 	}
 	return parts, chunk[chunkHeader+int(runs)*runSize:], int(size), nil

@@ -70,7 +70,7 @@ func TestPeerFollowsTheSource(t *testing.T) {
 			if rng.IntN(3) == 0 {
 				continue // this checkpoint is lost: its pages go with the next
 			}
-			chunks, sum := encode(t, shadow, delta, EncodeOptions{Compress: seed%2 == 0})
+			chunks, sum := encode(t, shadow, delta, EncodeOptions{Compress: seed%2 == 0, Quick: func() bool { return seed%4 == 0 }})
 			if sum.Pages+sum.Zeros != delta.Pages() || sum.Chunks != uint64(len(chunks)) {
 				t.Fatalf("summary %+v for %d pages in %d chunks", sum, delta.Pages(), len(chunks))
 			}
@@ -195,6 +195,8 @@ func FuzzDecoder(f *testing.F) {
 	_ = delta.Add(Run{100, 50})
 	for _, compress := range []bool{false, true} {
 		chunks, _ := encode(f, shadow, delta, EncodeOptions{Compress: compress})
+		quick, _ := encode(f, shadow, delta, EncodeOptions{Compress: compress, Quick: func() bool { return true }})
+		chunks = append(chunks, quick...)
 		f.Add([]byte(chunks[0]), false)
 		f.Add([]byte(chunks[0][8:]), true)
 	}

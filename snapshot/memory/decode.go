@@ -3,6 +3,7 @@ package memory
 import (
 	"fmt"
 
+	"github.com/klauspost/compress/s2"
 	"github.com/klauspost/compress/zstd"
 )
 
@@ -91,12 +92,22 @@ func (d *Decoder) decode(chunk Chunk) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if chunk[9]&flagZstd == 0 {
+	if chunk[9] == 0 {
 		return payload, nil
 	}
-	pages, err := d.decompressor.DecodeAll(payload, d.buf[:0])
+	pages, err := d.decompress(chunk[9], payload)
 	if err != nil || len(pages) != raw {
 		return nil, fmt.Errorf("%w: decompressed to %d bytes of %d (%v)", ErrChunk, len(pages), raw, err)
 	}
 	return pages, nil
+}
+
+func (d *Decoder) decompress(flags byte, payload []byte) ([]byte, error) {
+	if flags == flagZstd {
+		return d.decompressor.DecodeAll(payload, d.buf[:0])
+	}
+	if size, err := s2.DecodedLen(payload); err != nil || size > blockSize { // Decode would allocate it
+		return nil, s2.ErrCorrupt
+	}
+	return s2.Decode(d.buf[:0], payload)
 }

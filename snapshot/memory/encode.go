@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/cespare/xxhash/v2"
+	"github.com/klauspost/compress/s2"
 	"github.com/klauspost/compress/zstd"
 )
 
@@ -16,6 +17,8 @@ type EncodeOptions struct {
 	SkipZero bool // leave zero pages out: the other end starts from zeros
 	// Choose, if not nil, says before each chunk whether to compress it.
 	Choose func() bool
+	// Quick, if not nil, says whether to do that with S2, which saves less in far less time.
+	Quick func() bool
 }
 
 // Summary describes an encoded delta; it is what a trailer carries.
@@ -72,7 +75,7 @@ func (e *Encoder) Encode(ctx context.Context, shadow *Shadow, delta *Delta, opts
 		if opts.Choose != nil {
 			compress = opts.Choose()
 		}
-		chunk := e.chunk(compress)
+		chunk := e.chunk(compress, opts.Quick != nil && opts.Quick())
 		digest.Add(chunk)
 		sum.Chunks++
 		sum.Bytes += uint64(len(chunk))
@@ -137,16 +140,18 @@ func (e *Encoder) add(index uint64, zero bool, page []byte) {
 }
 
 // chunk encodes the collected pages.
-func (e *Encoder) chunk(compress bool) Chunk {
+func (e *Encoder) chunk(compress, quick bool) Chunk {
 	start := chunkHeader + len(e.parts)*runSize
 	out := append(e.out[:0], make([]byte, start)...)
 	flags := byte(0)
 	if compress && len(e.pages) > 0 && e.worthTrying() {
-		out = e.compressor.EncodeAll(e.pages, out)
-		if saved := len(e.pages) - (len(out) - start); saved >= len(e.pages)/8 {
-			flags = flagZstd
+		if quick { // out has room for the worst
+			out, flags = out[:start+len(s2.Encode(out[start:cap(out)], e.pages))], flagS2
 		} else {
-			out, e.skip = out[:start], 7
+			out, flags = e.compressor.EncodeAll(e.pages, out), flagZstd
+		}
+		if saved := len(e.pages) - (len(out) - start); saved < len(e.pages)/8 {
+			out, flags, e.skip = out[:start], 0, 7
 		}
 	}
 	if flags == 0 {

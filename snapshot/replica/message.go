@@ -46,6 +46,8 @@ type Ready struct {
 	Listens bool `msgpack:"listens,omitempty"`
 	// Unpacks: device state may come packed. The version before does not say.
 	Unpacks bool `msgpack:"unpacks,omitempty"`
+	// Quick: pages may come compressed with S2. The same.
+	Quick bool `msgpack:"quick,omitempty"`
 }
 
 // Begin opens a checkpoint.

@@ -10,6 +10,8 @@ const (
 	// paysMost is what no encoder reaches, in bytes a second: nothing is tried
 	// on a link that passes that much without one.
 	paysMost = 1 << 30
+	// paysSlow is a link that zstd keeps busy, in bytes a second.
+	paysSlow = 40 << 20
 	// paysBuffered is how many measurements of a checkpoint the buffers of a connection
 	// may take: nothing else is known of a new link, and they say that it is fast.
 	paysBuffered = 2
@@ -30,6 +32,7 @@ const (
 type pays struct {
 	on      bool
 	cost    [2]float64 // seconds a byte without and with; 0: not known
+	plain   float64    // the last cost without that was known
 	trying  int        // measurements left of the trial, 0: none
 	since   int        // measurements since the last trial
 	wait    int        // measurements between trials
@@ -45,6 +48,9 @@ func (p *pays) begin(now time.Time) { p.bytes, p.as, p.began, p.windows = 0, 0, 
 
 // compress tells whether the next chunk is to be compressed.
 func (p *pays) compress() bool { return p.on != (p.trying > 0) }
+
+// slow tells whether the link is known to leave time for thorough compression.
+func (p *pays) slow() bool { return p.plain > 1.0/paysSlow }
 
 // idle takes out time in which the stream had to wait for others.
 func (p *pays) idle(d time.Duration) { p.began = p.began.Add(d) }
@@ -83,7 +89,9 @@ func (p *pays) measured(now time.Time) {
 		cost = known*0.7 + cost*0.3
 	}
 	p.vague[way] = p.windows < paysBuffered && (known == 0 || p.vague[way])
-	p.cost[way] = cost
+	if p.cost[way] = cost; way == 0 {
+		p.plain = cost
+	}
 	p.next(now)
 	p.decide()
 }

@@ -81,7 +81,7 @@ func (r *Replica) ready(ctx context.Context) (Ready, error) {
 	if err := r.mend(); err != nil {
 		return Ready{}, err
 	}
-	ready := Ready{Floor: r.floor.Load(), Newest: r.seen.Epoch, Highest: r.seen.Sequence, Memory: r.memory, Room: r.room(), Listens: true, Unpacks: true}
+	ready := Ready{Floor: r.floor.Load(), Newest: r.seen.Epoch, Highest: r.seen.Sequence, Memory: r.memory, Room: r.room(), Listens: true, Unpacks: true, Quick: true}
 	known := func(epoch, sequence uint64) {
 		if (Begin{Epoch: ready.Newest, Sequence: ready.Highest}).before(epoch, sequence) {
 			ready.Newest, ready.Highest = epoch, sequence

@@ -56,6 +56,7 @@ type Sender struct {
 	room     int64         // that the peer has for a full image; 0: not known
 	listens  bool          // the peer understands Connections
 	unpacks  bool          // and device state that is packed
+	quick    bool          // and pages that are compressed with S2
 	idle     *time.Timer   // of the Send under way
 	pays     pays
 	pace     pace
@@ -136,7 +137,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 		return ready, fmt.Errorf("attach to the replica: it is at epoch %d, we at %d: %w", max(ready.Floor, ready.Epoch), s.cfg.Epoch, errStale)
 	}
 	s.compare(ready)
-	s.room, s.listens, s.unpacks = ready.Room, ready.Listens, ready.Unpacks
+	s.room, s.listens, s.unpacks, s.quick = ready.Room, ready.Listens, ready.Unpacks, ready.Quick
 	return ready, nil
 }
 

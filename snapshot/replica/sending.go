@@ -129,7 +129,7 @@ func (s *Sender) transmit(ctx context.Context, b Begin, out Outgoing, bulk bool)
 		return sum, 0, err
 	}
 	index := uint64(0)
-	sum, err = s.encoder.Encode(ctx, s.cfg.Shadow, s.unproved, memory.EncodeOptions{Choose: s.compress, SkipZero: b.Base == 0},
+	sum, err = s.encoder.Encode(ctx, s.cfg.Shadow, s.unproved, memory.EncodeOptions{Choose: s.compress, Quick: s.quickly, SkipZero: b.Base == 0},
 		func(chunk memory.Chunk) error {
 			m := Chunk{Epoch: b.Epoch, Sequence: b.Sequence, Index: index, Data: chunk}
 			index++
@@ -174,6 +174,9 @@ func (s *Sender) transmit(ctx context.Context, b Begin, out Outgoing, bulk bool)
 func (s *Sender) compress() bool {
 	return s.cfg.compressAlways || s.pays.compress()
 }
+
+// quickly tells whether time counts for more in that than size.
+func (s *Sender) quickly() bool { return s.quick && !s.pays.slow() }
 
 // refusedError keeps an answer apart from a broken link.
 type refusedError struct{ error }
