@@ -50,11 +50,21 @@ type rhythm struct {
 	pauses, costs recent
 	pause, cost   time.Duration // the middle ones
 	busy          float64       // the part of its time that the guest works
+	bytes         float64       // of memory in a checkpoint, lately
+	yields        bool          // to guests whose checkpoints cost less
 }
+
+// heavyBytes is more than a guest changes to answer a client.
+const heavyBytes = 3 << 20
+
+func (r *rhythm) heavy() bool { return r.bytes > heavyBytes }
 
 func (r *rhythm) add(report Report) {
 	pause := report.Pause - report.Held
 	r.pause, r.cost = r.pauses.add(pause), r.costs.add(pause+report.Sent)
+	if !report.Full {
+		r.bytes += (float64(report.Memory) - r.bytes) / 4
+	}
 }
 
 // work takes in which part of its time the guest has worked lately.
@@ -67,7 +77,11 @@ func (r *rhythm) least(budget Budget) time.Duration {
 	if share == 0 {
 		share = max(1.0/hasteShare, min(1/(hasteShare*max(r.busy, 0.01)), idleShare))
 	}
-	return time.Duration(float64(r.pause) / share)
+	least := time.Duration(float64(r.pause) / share)
+	if r.yields {
+		return max(least, longestInterval, r.cost*hasteShare)
+	}
+	return least
 }
 
 // apart is the time from one checkpoint to the next: interval at least, or soon if that is

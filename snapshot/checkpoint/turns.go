@@ -3,6 +3,7 @@ package checkpoint
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,7 +14,10 @@ const turnPatience = 200 * time.Millisecond
 // Turns has the guests of a node stopped one after the other: pauses at the
 // same time share the processors, and all of them are longer. It is safe for
 // concurrent use; a nil *Turns is no limit.
-type Turns struct{ taken chan struct{} }
+type Turns struct {
+	taken chan struct{}
+	light atomic.Pointer[time.Time] // when output waited last for a checkpoint with little in it
+}
 
 // NewTurns returns turns that nobody has.
 func NewTurns() *Turns { return &Turns{taken: make(chan struct{}, 1)} }
@@ -33,4 +37,20 @@ func (t *Turns) take(ctx context.Context) (release func()) {
 	case <-ctx.Done():
 	}
 	return func() {}
+}
+
+// lightFor is how long heavy guests give way after a light one was waited for.
+const lightFor = time.Second
+
+// yields says whether a guest is to give way: it is heavy, and others that are not have output
+// that waits. awaited says that its own does.
+func (t *Turns) yields(heavy, awaited bool, now time.Time) bool {
+	if t == nil {
+		return false
+	}
+	if !heavy && awaited {
+		t.light.Store(&now)
+	}
+	last := t.light.Load()
+	return heavy && last != nil && now.Sub(*last) < lightFor
 }
