@@ -30,7 +30,7 @@ func neighbours(ctx context.Context, binary string, files lab.GuestFiles, raw st
 	}
 	names, addresses := []string{"one", "two", "three", "wild"}, []string{"10.77.0.51", "10.77.0.52", "10.77.0.53", "10.77.0.54"}
 	for i, name := range names {
-		words := "guest.memory=8M guest.dirty=64K"
+		words := "guest.memory=8M guest.dirty=64K " + quiet
 		if name == "wild" {
 			words = "guest.memory=32M guest.dirty=50M"
 		}

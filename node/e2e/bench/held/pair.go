@@ -25,6 +25,9 @@ const patience = 2 * time.Minute
 // bulk is how much a client fetches at once.
 const bulk = 4 << 20
 
+// quiet has a guest write one durable record a second, and send one datagram.
+const quiet = "guest.rate=1"
+
 // pair is two hosts with a guest on the first.
 type pair struct{ lab *lab.Lab }
 
@@ -45,6 +48,9 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles, k kind) (
 		return nil, err
 	}
 	line := fmt.Sprintf("%s guest.memory=32M guest.dirty=%dK", lab.KernelLine(), max(64, k.Load<<10))
+	if k.Load == 0 {
+		line += " " + quiet
+	}
 	if _, err := l.A.CreateGuest(ctx, files, "--memory", "128M", "--cpus", strconv.Itoa(k.CPUs), "--append", line); err != nil {
 		return nil, err
 	}

@@ -26,7 +26,8 @@ const head = `# Migration
 
 A running guest is moved to the other host: by QEMU's own ` + "`migrate tcp:`" + `, and by ` + "`vmctl migrate`" + `. They take turns. Command:
 ` + "`make bench-migrate`" + `. All on one machine with two processors, hosts as namespaces, Linux guests (TCG, 224 MB, one CPU)
-that send %d datagrams a second, and have 64 MB of memory that compress to half. Medians; the gap is the time in which nobody
+that send %d datagrams a second. The idle one has 92 MB of memory that compress to half, and writes a durable record a second; the
+other has 64 MB of those and 32 MB that do not compress, and writes 100 records. Medians; the gap is the time in which nobody
 heard the guest. *Lost* are guests that hung before or after a move, or booted anew, and count nowhere else: QEMU can miss
 memory that an emulated processor writes while it is copied. vmctl compares memory itself.
 

@@ -40,8 +40,11 @@ func (s *stage) begin(ctx context.Context, files lab.GuestFiles, load string) (e
 	if err := s.lab.Form(ctx); err != nil {
 		return err
 	}
-	dirty := map[string]string{"idle": "64K", "10 MB/s": "10M"}[load]
-	line := fmt.Sprintf("%s guest.rate=%d guest.memory=32M guest.idle=64M guest.dirty=%s", lab.BenchLine(), rate, dirty)
+	work := map[string]string{
+		"idle":    "guest.memory=4M guest.idle=92M guest.dirty=64K guest.every=100",
+		"10 MB/s": "guest.memory=32M guest.idle=64M guest.dirty=10M",
+	}[load]
+	line := fmt.Sprintf("%s guest.rate=%d %s", lab.BenchLine(), rate, work)
 	if s.vm, err = s.ours.at.CreateBenchGuest(ctx, files, "--protection", "none", "--memory", memory+"M", "--append", line); err != nil {
 		return err
 	}
