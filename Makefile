@@ -146,7 +146,7 @@ test-kvm: guest
 # Guests as people download them: Debian with cloud-init, built once from its packages, which
 # takes some minutes. Emulated, each boots for one or two.
 .PHONY: test-cloud
-test-cloud: PACKAGES += mtools fdisk openssh-client
+test-cloud: PACKAGES += mtools fdisk openssh-client openssh-server isolinux syslinux-common debian-installer-12-netboot-amd64
 test-cloud: deps
 	go test -count=1 -vet=off -timeout 60m -v ./node/e2e/cloud | grep -v '^=== '
 

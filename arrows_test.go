@@ -24,7 +24,7 @@ var rooms = []string{
 	"node/run",
 	"node/state",
 	"node/pair",
-	"node/events node/lease node/admission node/clock node/doctor node/fence node/metrics node/watchdog",
+	"node/events node/lease node/admission node/clock node/doctor node/fence node/metrics node/networks node/watchdog node/web",
 	"node/api node/notify node/peer node/records node/systemd node/task",
 	"migrate",
 	"snapshot",

@@ -42,6 +42,10 @@ type Config struct {
 	// MemoryReserve is left free of the host's memory, see headroom.Budget; empty: a twentieth.
 	MemoryReserve string `yaml:"memory-reserve"`
 
+	// Jail has each guest's QEMU confined; nil: yes. It sees JailPaths beside the system's programs.
+	Jail      *bool    `yaml:"jail"`
+	JailPaths []string `yaml:"jail-paths"`
+
 	Notify notify.Config `yaml:"notify"` // who hears of events and alarms
 
 	// Metrics is where a Prometheus server asks: an address, or the path of a socket; empty: nowhere.

@@ -12,6 +12,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/lease"
+	"vmctl/node/networks"
 	"vmctl/node/pair"
 	"vmctl/node/peer"
 	"vmctl/node/task"
@@ -118,7 +119,7 @@ func listenError(err error) error {
 func (n *Node) peerServer() *peer.Server {
 	handlers := map[string]peer.Handler{
 		peer.PurposeJoin: n.cluster.ServeJoin, lease.Purpose: n.links.Serve, pair.PurposeRecords: n.exchange.Serve, purposeAPI: n.serveAPI,
-		purposeSnapshots: bothSnapshots{n}.serve,
+		purposeSnapshots: bothSnapshots{n}.serve, networks.Purpose: n.networks.Serve,
 	}
 	maps.Copy(handlers, n.guests.Handlers())
 	return &peer.Server{

@@ -22,6 +22,7 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/metrics"
 	"vmctl/node/metrics/history"
+	"vmctl/node/networks"
 	"vmctl/node/notify"
 	"vmctl/node/pair"
 	"vmctl/node/planner"
@@ -73,6 +74,7 @@ type Node struct {
 	kept      standby.KeptPolicy
 	snapshots *snapshot.Local
 
+	networks    *networks.Networks
 	history     *history.Keeper
 	snapshotter *snapshots.Snapshots
 	backups     *backups.Backups
@@ -280,6 +282,7 @@ func (n *Node) runTasks(ctx context.Context, peers net.Listener) {
 	n.tasks.Go(func() { n.backups.Keep(ctx) })
 	n.tasks.Go(func() { n.backups.KeepFilling(ctx) })
 	n.tasks.Go(func() { n.commands.KeepVerified(ctx) })
+	n.tasks.Go(func() { n.networks.Run(ctx) })
 	n.tasks.Go(func() { watchLoad(ctx, n) })
 	if n.config.Listen != "" {
 		n.tasks.Go(func() { n.servePeer(ctx, peers) })

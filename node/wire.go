@@ -14,6 +14,7 @@ import (
 	"vmctl/node/commands/snapshots"
 	"vmctl/node/guest"
 	"vmctl/node/metrics/history"
+	"vmctl/node/networks"
 	"vmctl/node/pair"
 	"vmctl/node/protect"
 	"vmctl/node/run"
@@ -46,6 +47,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	installed := trial.NewInstalled(n.host.QEMU)
 	n.starts = trial.NewStarts(place, installed)
 	n.platform = vm.NewPlatform(program, unit.DetectLauncher(ctx), n.log)
+	n.platform.Jail, n.platform.JailPaths = n.config.Jail == nil || *n.config.Jail, n.config.JailPaths
 	n.snapshots = snapshot.NewLocal(filepath.Join(n.config.StateDir, "snapshots"))
 	runner := &run.Runner{
 		Host: n.host, Platform: n.platform, Core: n.core, Journal: n.journal, Log: n.log,
@@ -104,5 +106,11 @@ func (n *Node) wireUsers() {
 		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.Device, Hold: n.commands.Hold, Both: n.commands.Both, LoadCore: n.loadCore, PeerClient: n.peerClient,
 	}
 	n.commands.Cluster = n.cluster
+	n.networks = &networks.Networks{Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
+		for _, g := range n.guests.List() {
+			specs = append(specs, g.Spec())
+		}
+		return specs
+	}}
 	n.history = &history.Keeper{Path: filepath.Join(n.config.StateDir, "history.db"), Source: measuresOf(n), Log: n.log}
 }

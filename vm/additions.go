@@ -13,8 +13,11 @@ func (s Spec) additions() map[string]bool {
 	return map[string]bool{
 		"cloud_init": s.CloudInit != nil, "os": s.OS != "", "firmware": s.Firmware != "", "tpm": s.TPM != nil, "tablet": s.Tablet != nil,
 		"cdroms": len(s.CDROMs) > 0, "boot": len(s.Boot) > 0,
-		"bus":   slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Bus != "" }),
-		"model": slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Model != "" }),
+		"hotplug": s.Hotplug != nil, "max_cpus": s.MaxCPUs != 0, "max_memory": s.MaxMemory != 0, "limits": !s.Limits.IsZero(),
+		"slot":           slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Slot != 0 }) || slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Slot != 0 }),
+		"rules of cards": slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Network+n.Filter != "" || n.VLAN != 0 || len(n.IP) > 0 }),
+		"bus":            slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Bus != "" }),
+		"model":          slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Model != "" }),
 	}
 }
 

@@ -63,7 +63,7 @@ func (m *Machine) LoadAhead(ctx context.Context, h Host, state, screen []byte) (
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	feed, err := postcopy.Begin(conn, state, ramBlock, int64(m.spec.Memory), others)
+	feed, err := postcopy.Begin(conn, state, ramBlock, int64(m.Spec().RAM()), others)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", ErrState, err), conn.Close())
 	}
@@ -94,7 +94,7 @@ func (m *Machine) otherMemory(ctx context.Context, flash, screen []byte) (others
 	if err != nil {
 		return nil, err
 	}
-	if sizes[ramBlock] != int64(m.spec.Memory) {
+	if sizes[ramBlock] != int64(m.Spec().RAM()) {
 		return nil, fmt.Errorf("%w: QEMU has the memory %v", ErrAhead, sizes)
 	}
 	for name, size := range sizes {

@@ -157,7 +157,7 @@ func (s Spec) bootIndex(name string, place int) int {
 
 // diskDevice is what has a disk.
 func (s Spec) diskDevice(i int, l Layout) []string {
-	d, top := s.Disks[i], blocks.First(i).Top
+	d, n, top := s.Disks[i], s.DiskNumber(i), blocks.First(s.DiskNumber(i)).Top
 	rest := fmt.Sprintf("serial=%s,bootindex=%d", escape(d.Name), s.bootIndex(d.Name, i))
 	switch d.Bus {
 	case BusFirmware:
@@ -173,10 +173,10 @@ func (s Spec) diskDevice(i int, l Layout) []string {
 			"-tpmdev", "emulator,id=tpm0,chardev=swtpm", "-device", "tpm-tis,tpmdev=tpm0,ppi=off",
 		}
 	case BusSATA:
-		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", i, s.port(i), top, rest)}
+		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.port(i), top, rest)}
 	}
 	// One queue whatever the number of CPUs: the number is part of the state.
-	return []string{"-device", device(deviceDisk, fmt.Sprintf("vd%d", i), slotDisk+i) + ",drive=" + top + ",num-queues=1," + rest}
+	return []string{"-device", plugged(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + ",num-queues=1," + rest}
 }
 
 // boardArguments are the CD drives and the tablet.

@@ -41,7 +41,7 @@ func (m Board) StoreTPM(ctx context.Context, read func() ([]byte, error)) error 
 		if does, err := m.Doing(ctx); err != nil || does != string(StateRunning) {
 			return err
 		}
-		if err := m.layout.TPM().Store(ctx, m.monitor, read); err != nil {
+		if err := m.layout.TPM().Store(ctx, m.monitor, m.guard.PID(), read); err != nil {
 			return fmt.Errorf("store the state of the TPM: %w", err)
 		}
 		return nil
@@ -58,7 +58,7 @@ func (m Board) flash(ctx context.Context) (_ *firmware.Flash, err error) {
 
 // firmwareOf divides a state into that of the devices, and all of the flash.
 func (m Board) firmwareOf(ctx context.Context, h Host, state []byte) (devices, content []byte, err error) {
-	if m.spec.Firmware != FirmwareUEFI {
+	if m.Spec().Firmware != FirmwareUEFI {
 		content, err = os.ReadFile(h.Firmware)
 		return state, content, err
 	}

@@ -3,6 +3,8 @@ package vm
 import (
 	"errors"
 	"fmt"
+
+	"vmctl/vm/network"
 )
 
 // Clean removes what a guest that ended left outside its own directory: taps,
@@ -12,10 +14,8 @@ func Clean(p Platform, s Spec, l Layout, keepRAM bool) error {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)
 	}
 	errs := []error{clearRuntime(l)}
-	for i, nic := range s.NICs {
-		if nic.Type == NICBridge {
-			errs = append(errs, p.Network.Remove(s.TapName(i)))
-		}
+	for i := range maxNICs { // also of cards that it had
+		errs = append(errs, p.Network.Remove(network.TapName(s.UUID, i)))
 	}
 	if !keepRAM {
 		errs = append(errs, removeFile(l.RAM()))

@@ -41,9 +41,11 @@ const (
 	slotPanic     = 0x4
 	slotVGA       = 0x5
 	slotUSB       = 0x6
+	slotPlugs     = 0x7
 	slotDisk      = 0x8  // to 0x13
 	slotNIC       = 0x14 // to 0x1b
 	slotSeed      = 0x1c
+	slotBalloon   = 0x1d
 )
 
 // Cmdline is the QEMU line of a guest, its program first. It is pure, and for
@@ -62,9 +64,9 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 		"-machine", s.Machine + ",memory-backend=ram,suppress-vmdesc=on",
 		"-accel", accelArgument(s.Accel),
 		"-cpu", s.CPU,
-		"-smp", fmt.Sprintf("cpus=%d,sockets=1,cores=%d,threads=1", s.CPUs, s.CPUs),
-		"-m", s.Memory.QEMU(),
-		"-object", "memory-backend-file,id=ram,share=on,mem-path=" + escape(l.RAM()) + ",size=" + s.Memory.QEMU(),
+		"-smp", smpArgument(s),
+		"-m", s.RAM().QEMU(),
+		"-object", "memory-backend-file,id=ram,share=on,mem-path=" + escape(l.RAM()) + ",size=" + s.RAM().QEMU(),
 		"-global", "migration.send-configuration=off",
 	}
 	if s.Firmware != FirmwareUEFI {
@@ -83,8 +85,9 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 	)
 	line = append(line, controls(s, l)...)
 	line = append(line, displayArguments(s, l, h, o)...)
+	line = append(line, slotArguments(s)...)
 	for i, d := range s.Disks {
-		line = append(line, diskArguments(i, d, l.Disk(d, o.Replica))...)
+		line = append(line, diskArguments(s.DiskNumber(i), d, l.Disk(d, o.Replica))...)
 		line = append(line, s.diskDevice(i, l)...)
 	}
 	line = append(line, boardArguments(s, o)...)
@@ -118,7 +121,7 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 func (s Spec) TapName(i int) string {
 	switch n := s.NICs[i]; n.Type {
 	case NICBridge:
-		return network.TapName(s.UUID, i)
+		return network.TapName(s.UUID, s.NICNumber(i))
 	case NICTap:
 		return n.Tap
 	}
@@ -186,6 +189,7 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 }
 
 func nicArguments(s Spec, i int, n NIC, o Options) []string {
+	tap, i := s.TapName(i), s.NICNumber(i)
 	var backend strings.Builder
 	switch {
 	case n.Type == NICUser:
@@ -200,7 +204,7 @@ func nicArguments(s Spec, i int, n NIC, o Options) []string {
 	default:
 		// vhost writes guest memory behind QEMU's back, which the search for
 		// changed pages must not miss.
-		fmt.Fprintf(&backend, "tap,id=n%d,ifname=%s,script=,downscript=,vhost=off", i, escape(s.TapName(i)))
+		fmt.Fprintf(&backend, "tap,id=n%d,ifname=%s,script=,downscript=,vhost=off", i, escape(tap))
 	}
 	driver := deviceNIC
 	if n.Model == ModelE1000E {
@@ -209,7 +213,7 @@ func nicArguments(s Spec, i int, n NIC, o Options) []string {
 	return []string{
 		"-netdev", backend.String(),
 		// No boot ROM: a state holds none, and it would have to be equal.
-		"-device", device(driver, fmt.Sprintf("net%d", i), slotNIC+i) +
+		"-device", plugged(driver, fmt.Sprintf("net%d", i), slotNIC+i, n.Removable) +
 			fmt.Sprintf(",netdev=n%d,mac=%s,romfile=", i, n.MAC),
 	}
 }

@@ -36,7 +36,7 @@ func (m *Machine) RunState(ctx context.Context) (RunState, error) {
 		if m.isGone() {
 			return StateStopped, nil
 		}
-		return "", fmt.Errorf("ask guest %q for its state: %w", m.spec.Name, err)
+		return "", fmt.Errorf("ask guest %q for its state: %w", m.Spec().Name, err)
 	}
 	return state, nil
 }
@@ -62,7 +62,7 @@ func (m *Machine) execute(ctx context.Context, command string, reply any) error 
 	defer cancel()
 	err := m.monitor.Execute(ctx, command, nil, reply)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("%s (%w)", Silent(m.spec.Name), err)
+		return fmt.Errorf("%s (%w)", Silent(m.Spec().Name), err)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", command, err)
@@ -74,7 +74,7 @@ func (m *Machine) execute(ctx context.Context, command string, reply any) error 
 func (m *Machine) change(ctx context.Context, what, command string) error {
 	return m.Exclusive(ctx, func(ctx context.Context) error {
 		if err := m.execute(ctx, command, nil); err != nil {
-			return fmt.Errorf("%s guest %q: %w", what, m.spec.Name, err)
+			return fmt.Errorf("%s guest %q: %w", what, m.Spec().Name, err)
 		}
 		return nil
 	})
@@ -111,7 +111,7 @@ func (m *Machine) Reset(ctx context.Context) error {
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("reset guest %q: %w", m.spec.Name, err)
+			return fmt.Errorf("reset guest %q: %w", m.Spec().Name, err)
 		}
 		return nil
 	})
@@ -129,7 +129,7 @@ func (m *Machine) Shutdown(ctx context.Context, bound time.Duration) (Ended, err
 		return EndedByGuest, nil
 	}
 	if ctx.Err() != nil {
-		return "", fmt.Errorf("shut down guest %q: %w", m.spec.Name, ctx.Err())
+		return "", fmt.Errorf("shut down guest %q: %w", m.Spec().Name, ctx.Err())
 	}
 	// QEMU may itself hang, on a peer's disk for example. The guard kills it
 	// then, so this is bounded too.
@@ -138,7 +138,7 @@ func (m *Machine) Shutdown(ctx context.Context, bound time.Duration) (Ended, err
 		return EndedByKill, m.Kill(ctx)
 	}
 	if err := m.awaitGone(ctx, quitBound+killWait); err != nil {
-		return "", fmt.Errorf("shut down guest %q: %w", m.spec.Name, err)
+		return "", fmt.Errorf("shut down guest %q: %w", m.Spec().Name, err)
 	}
 	if record, known := m.guard.Exit(); !known || record.Signal != 0 {
 		return EndedByKill, nil
@@ -207,7 +207,7 @@ func (m *Machine) Kill(ctx context.Context) error {
 	m.markRequested()
 	killErr := killBy(ctx, m.guard)
 	if err := m.awaitGone(ctx, killWait); err != nil {
-		return errors.Join(fmt.Errorf("kill guest %q: %w", m.spec.Name, err), killErr)
+		return errors.Join(fmt.Errorf("kill guest %q: %w", m.Spec().Name, err), killErr)
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"vmctl/vm/guard"
+	"vmctl/vm/life"
 	"vmctl/vm/qmp"
 )
 
@@ -180,24 +181,24 @@ func TestShortPausesAreNotReported(t *testing.T) {
 		defer cancel()
 		for range 20 { // checkpoints
 			s.events <- qmp.Event{Name: "STOP"}
-			time.Sleep(settle / 2)
+			time.Sleep(life.Settle / 2)
 			s.events <- qmp.Event{Name: "RESUME"}
-			time.Sleep(settle / 2)
+			time.Sleep(life.Settle / 2)
 		}
 		synctest.Wait()
 		if len(events) != 0 {
 			t.Errorf("a checkpoint was reported: %+v", <-events)
 		}
 		s.events <- qmp.Event{Name: "STOP"}
-		time.Sleep(2 * settle)
+		time.Sleep(2 * life.Settle)
 		if e := <-events; e.Kind != EventRunState || e.State != StatePaused {
 			t.Errorf("event %+v", e)
 		}
 		for range 20 { // it goes on, under checkpoints
 			s.events <- qmp.Event{Name: "RESUME"}
-			time.Sleep(settle / 2)
+			time.Sleep(life.Settle / 2)
 			s.events <- qmp.Event{Name: "STOP"}
-			time.Sleep(settle / 10)
+			time.Sleep(life.Settle / 10)
 		}
 		s.events <- qmp.Event{Name: "RESUME"}
 		synctest.Wait()
@@ -285,3 +286,5 @@ func TestExclusive(t *testing.T) {
 		g.Close()
 	})
 }
+
+func (*scripted) PID() int { return 0 }

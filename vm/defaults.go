@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strconv"
 
+	"vmctl/vm/network"
+
 	"github.com/google/uuid"
 )
 
@@ -44,7 +46,9 @@ func (s Spec) Defaults(h Host) Spec {
 	if s.Accel == "" || s.Accel == AccelAuto {
 		s.Accel = h.accel()
 	}
-	s = s.boardDefaults(h)
+	if s = s.boardDefaults(h); !s.Plugs() {
+		s.Hotplug = nil
+	}
 	s.CPU = either(s.CPU, defaultCPU)
 	s.CPUs = either(s.CPUs, 1)
 	s.Memory = either(s.Memory, defaultMemory)
@@ -73,8 +77,14 @@ func (s Spec) Defaults(h Host) Spec {
 		s.Disks = append(s.Disks, d)
 	}
 	for i, n := range nics {
+		if n.Network != "" {
+			n.Bridge = either(n.Bridge, network.Private(n.Network))
+		}
+		if n.Filter == network.FilterOff {
+			n.Filter = ""
+		}
 		n.Type = either(n.Type, n.guessType())
-		n.MAC = either(n.MAC, deriveMAC(s.UUID, i))
+		n.MAC = either(n.MAC, deriveMAC(s.UUID, either(n.Slot, i+1)-1))
 		n.Forward = append([]string(nil), n.Forward...)
 		s.NICs = append(s.NICs, n)
 	}

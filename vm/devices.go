@@ -35,7 +35,7 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 		m.devices.file = file
 	}
 	state, err := m.devices.file.Save(ctx, nil)
-	if err != nil || m.spec.Firmware != FirmwareUEFI {
+	if err != nil || m.Spec().Firmware != FirmwareUEFI {
 		return state, err
 	}
 	flash, err := Board{m}.flash(ctx)
@@ -64,7 +64,7 @@ func (d *devices) close() error {
 // what the memory file ram has of it. It fails with ErrState if QEMU does not take
 // that; the machine is of no use then.
 func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) error {
-	if m.spec.Firmware == FirmwareUEFI {
+	if m.Spec().Firmware == FirmwareUEFI {
 		devices, variables, err := firmware.Split(state)
 		if err == nil {
 			state, err = video.InsertBeginning(devices, firmware.Block, variables)
@@ -73,8 +73,8 @@ func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) err
 			return fmt.Errorf("%w: %w", ErrState, err)
 		}
 	}
-	if size := int64(m.spec.VideoMemory()); size != 0 {
-		content, err := video.Read(ram, int64(m.spec.Memory), size)
+	if size := int64(m.Spec().VideoMemory()); size != 0 {
+		content, err := video.Read(ram, int64(m.Spec().RAM()), size)
 		if err != nil {
 			return err
 		}

@@ -33,7 +33,7 @@ func (s Spec) VideoMemory() Size {
 
 // MemoryFile is the size of the guest's memory file: its RAM, which QEMU maps,
 // and behind that a copy of the screen's memory as of the last checkpoint.
-func (s Spec) MemoryFile() Size { return s.Memory.Add(s.VideoMemory()) }
+func (s Spec) MemoryFile() Size { return s.RAM().Add(s.VideoMemory()) }
 
 func displayArguments(s Spec, l Layout, h Host, o Options) []string {
 	if s.Display != DisplayVNC {

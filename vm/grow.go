@@ -64,11 +64,11 @@ func GrowStopped(ctx context.Context, h Host, d Disk, file DiskFile, size int64)
 
 // DiskSizes are the sizes of the disks as the guest sees them, in the spec's order.
 func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
-	_, sizes, err := blocks.Of(ctx, m.monitor, len(m.spec.Disks))
+	_, sizes, err := blocks.Of(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
 		return nil, fmt.Errorf("ask for the sizes of the disks: %w", err)
 	}
-	for i, d := range m.spec.Disks {
+	for i, d := range m.Spec().Disks {
 		if sizes[i] <= 0 {
 			return nil, fmt.Errorf("disk %s has no size that QEMU knows", d.Name)
 		}
@@ -79,14 +79,14 @@ func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 // GrowDisk makes a disk of the running guest larger, durably; file is where it is.
 // QEMU refuses that for a disk with a mirror.
 func (m *Machine) GrowDisk(ctx context.Context, i int, file DiskFile, size int64) error {
-	nodes, now, err := blocks.Of(ctx, m.monitor, len(m.spec.Disks))
+	nodes, now, err := blocks.Of(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
 		return err
 	}
 	if now[i] > size { // QEMU would do it
 		return disk.ErrShrink
 	}
-	d := m.spec.Disks[i]
+	d := m.Spec().Disks[i]
 	if d.Preallocate && file.Format == FormatRaw { // QEMU makes the image larger and no more
 		if err := disk.Reserve(file.Path, now[i], size); err != nil {
 			return err

@@ -149,6 +149,8 @@ func (n *fakeNetwork) SetLink(tap string, to network.Link) error {
 	return nil
 }
 
+func (n *fakeNetwork) Restrict(string, int, network.Rules) error { return nil }
+
 func (n *fakeNetwork) Rejoin(string, string) (bool, error) { return false, nil }
 
 func (n *fakeNetwork) count() int {

@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"vmctl/vm/feed"
+	"vmctl/vm/jail"
+	"vmctl/vm/life"
 )
 
 const (
@@ -28,7 +31,7 @@ const (
 // runs on.
 type Machine struct {
 	platform Platform
-	spec     Spec
+	spec     atomic.Pointer[Spec]
 	layout   Layout
 	log      *slog.Logger
 	monitor  Monitor // nil while it is only found
@@ -52,16 +55,20 @@ type Machine struct {
 // nothing is asked of QEMU: one that flushes its disks answers nobody until their
 // mirrors' sockets are served.
 func Found(p Platform, s Spec, l Layout, warden Guard) *Machine {
-	return &Machine{
-		platform: p, spec: s, layout: l, log: p.Log.With("vm", s.Name), guard: warden,
+	m := &Machine{
+		platform: p, layout: l, log: p.Log.With("vm", s.Name), guard: warden,
 		exclusive: token(), requested: make(chan struct{}), asked: token(),
 		closing: make(chan struct{}), closeOnce: token(), finished: make(chan struct{}), done: make(chan struct{}),
 	}
+	m.spec.Store(&s)
+	return m
 }
 
 // join speaks to QEMU, and follows it from here on.
 func (m *Machine) join(ctx context.Context, monitor Monitor) error {
-	m.monitor = monitor
+	m.monitor = confined{monitor, &jail.Door{PID: m.guard.PID(), Own: func(path string) bool {
+		return !slices.ContainsFunc(m.Spec().Disks, func(d Disk) bool { return d.Path == path })
+	}}}
 	// Events first, so that no change after the state was read is missed.
 	events, cancel := monitor.Events()
 	state, err := m.query(ctx)
@@ -70,17 +77,17 @@ func (m *Machine) join(ctx context.Context, monitor Monitor) error {
 		err = errors.Join(err, monitor.Close())
 		select {
 		case <-m.guard.Done():
-			return &endedError{ending{}.exitOf(m.guard)}
+			return &endedError{life.Ending{}.ExitOf(m.guard)}
 		default:
 			return err
 		}
 	}
-	if m.spec.Firmware == FirmwareUEFI {
+	if m.Spec().Firmware == FirmwareUEFI {
 		_, _ = Board{m}.flash(ctx) // a pause may find the guest writing to it, and is the next try
 	}
-	w := watcher{machine: m, events: events, tracker: tracker{state: state, reported: state}}
-	w.tracker.ending.panicked = state == StatePanicked
-	w.tracker.ioError = state == StateIOError
+	w := watcher{machine: m, events: events, tracker: life.Tracker{State: state, Reported: state}}
+	w.tracker.Ending.Panicked = state == StatePanicked
+	w.tracker.IOError = state == StateIOError
 	go func() {
 		defer close(m.finished)
 		defer m.feed.Close()
@@ -96,8 +103,17 @@ func token() chan struct{} {
 	return ch
 }
 
-// Spec is what the guest was started with.
-func (m *Machine) Spec() Spec { return m.spec }
+// Spec is what the guest was started with, and what was plugged since.
+func (m *Machine) Spec() Spec { return *m.spec.Load() }
+
+// Plugged notes that the machine has another spec.
+func (m *Machine) Plugged(s Spec) { m.spec.Store(&s) }
+
+// Monitor is for the packages below this one's directory.
+func (m *Machine) Monitor() Monitor { return m.monitor }
+
+// Layout is where its files are.
+func (m *Machine) Layout() Layout { return m.layout }
 
 // Guard is the connection to its guard, for whoever keeps the guest's lease.
 func (m *Machine) Guard() Guard { return m.guard }
@@ -146,7 +162,7 @@ func (m *Machine) Exclusive(ctx context.Context, f func(context.Context) error) 
 	select {
 	case <-m.exclusive:
 	case <-ctx.Done():
-		return fmt.Errorf("wait for another operation on guest %q: %w", m.spec.Name, ctx.Err())
+		return fmt.Errorf("wait for another operation on guest %q: %w", m.Spec().Name, ctx.Err())
 	case <-m.done:
 		return m.gone()
 	}
@@ -170,7 +186,7 @@ func (m *Machine) isGone() bool {
 	}
 }
 
-func (m *Machine) gone() error { return fmt.Errorf("guest %q: %w", m.spec.Name, ErrStopped) }
+func (m *Machine) gone() error { return fmt.Errorf("guest %q: %w", m.Spec().Name, ErrStopped) }
 
 // markRequested notes that the guest's end is wanted, so that it is not taken
 // for a failure.

@@ -8,8 +8,8 @@ import (
 
 // Mirror makes the machine's. Nothing is asked of QEMU yet.
 func (m *Machine) Mirror(target, export string) *blocks.Mirror {
-	mirror := &blocks.Mirror{Monitor: lateMonitor{m}, Target: target, Export: export}
-	for _, d := range m.spec.Disks {
+	mirror := &blocks.Mirror{Monitor: lateMonitor{m}, Target: target, Export: export, Numbers: m.Spec().diskNumbers()}
+	for _, d := range m.Spec().Disks {
 		mirror.Disks = append(mirror.Disks, d.Name)
 	}
 	return mirror

@@ -11,8 +11,8 @@ import (
 var ErrClosed = qmp.ErrClosed
 
 func (m *Machine) disk(i int) blocks.Disk {
-	d := m.spec.Disks[i]
-	return blocks.Disk{Monitor: m.monitor, Number: i, Name: d.Name, Preallocated: d.Preallocate}
+	d := m.Spec().Disks[i]
+	return blocks.Disk{Monitor: m.monitor, Number: m.Spec().DiskNumber(i), Name: d.Name, Preallocated: d.Preallocate}
 }
 
 // CopyDisk copies a disk of the running guest to a file that is there, empty and as large,

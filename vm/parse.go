@@ -30,12 +30,12 @@ func ParseSpec(data []byte) (Spec, error) {
 // words name the parts of a spec.
 var words = text.Words{
 	Parts: map[string]string{
-		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
+		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Limits": "limits", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
 	},
 	Kinds: map[string]string{
 		"vm.Spec": "a guest (name: NAME and so on)", "vm.Protection": "a mapping (level: resume and so on)", "vm.Restart": "a mapping (policy: always and so on)",
 		"vm.Recovery": "a mapping (action: resume and so on)", "[]vm.Disk": "a list of disks", "vm.Disk": "a disk (size: 10G and so on)",
-		"[]cdrom.Drive": "a list of CD drives", "cdrom.Drive": "a CD drive (image: FILE)",
+		"limits.Limits": "a mapping (cpu: 1.5 and so on)", "[]cdrom.Drive": "a list of CD drives", "cdrom.Drive": "a CD drive (image: FILE)",
 		"seed.CloudInit": "a mapping (user: NAME and so on)", "[]vm.NIC": "a list of network cards", "vm.NIC": "a network card (bridge: br0 and so on)",
 	},
 	Else: map[string]string{

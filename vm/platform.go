@@ -46,6 +46,7 @@ type Guard interface {
 // does.
 type Network interface {
 	Attach(tap, bridge, mac string) error
+	Restrict(tap string, user int, rules network.Rules) error
 	Remove(tap string) error
 	CheckTap(tap string) error
 	CheckBridge(bridge string) error
@@ -63,7 +64,10 @@ type Platform struct {
 	Network Network
 	// KVM is the path of its device; empty: nobody looks whether it is there.
 	KVM string
-	Log *slog.Logger
+	// Jail has each QEMU confined, with JailPaths in sight beside the system's.
+	Jail      bool
+	JailPaths []string
+	Log       *slog.Logger
 }
 
 // NewPlatform is this host's. Guards are started by the launcher, as program, which
@@ -100,3 +104,5 @@ func (hostNetwork) CheckBridge(bridge string) error           { return network.C
 func (hostNetwork) SetLink(tap string, to network.Link) error { return network.SetLink(tap, to) }
 
 func (hostNetwork) Rejoin(tap, bridge string) (bool, error) { return network.Rejoin(tap, bridge) }
+
+func (hostNetwork) Restrict(tap string, user int, r network.Rules) error { return r.Begin(tap, user) }

@@ -17,7 +17,7 @@ type screen struct{ mirror *video.Mirror } // nil before the first time
 // nobody else refresh it.
 func (m *Machine) RefreshScreen(ctx context.Context, ram string) (err error) {
 	if m.screen.mirror == nil {
-		m.screen.mirror, err = video.Open(ctx, m.monitor, m.guard.PID(), videoDevice, ram, int64(m.spec.Memory), int64(m.spec.VideoMemory()))
+		m.screen.mirror, err = video.Open(ctx, m.monitor, m.guard.PID(), videoDevice, ram, int64(m.Spec().RAM()), int64(m.Spec().VideoMemory()))
 		if err != nil {
 			return err
 		}

@@ -5,6 +5,8 @@ import (
 
 	"vmctl/vm/cdrom"
 	"vmctl/vm/guard"
+	"vmctl/vm/limits"
+	"vmctl/vm/network"
 	"vmctl/vm/seed"
 )
 
@@ -43,6 +45,12 @@ type Spec struct {
 	// Boot names what is tried first: disks, and "cdrom".
 	Boot []string `yaml:"boot,omitempty" json:"boot,omitempty" msgpack:"boot,omitempty"`
 
+	// Hotplug, MaxCPUs and MaxMemory leave room for what is added while the guest runs.
+	Hotplug   *bool         `yaml:"hotplug,omitempty" json:"hotplug,omitempty" msgpack:"hotplug,omitempty"`
+	MaxCPUs   int           `yaml:"max_cpus,omitempty" json:"max_cpus,omitempty" msgpack:"max_cpus,omitempty"`
+	MaxMemory Size          `yaml:"max_memory,omitempty" json:"max_memory,omitempty" msgpack:"max_memory,omitempty"`
+	Limits    limits.Limits `yaml:"limits,omitempty" json:"limits,omitzero" msgpack:"limits,omitempty"`
+
 	Protection Protection `yaml:"protection,omitempty" json:"protection" msgpack:"protection"`
 	Restart    Restart    `yaml:"restart,omitempty" json:"restart" msgpack:"restart"`
 	// Isolation is what happens to the guest when this host loses the lease.
@@ -74,6 +82,9 @@ type Disk struct {
 	Preallocate bool `yaml:"preallocate,omitempty" json:"preallocate,omitempty" msgpack:"preallocate,omitempty"`
 	// Bus is how the guest has it; empty: virtio.
 	Bus string `yaml:"bus,omitempty" json:"bus,omitempty" msgpack:"bus,omitempty"`
+	// Removable: it can be taken from the running guest. Slot is its place, from 1; 0: as in the list.
+	Removable bool `yaml:"removable,omitempty" json:"removable,omitempty" msgpack:"removable,omitempty"`
+	Slot      int  `yaml:"slot,omitempty" json:"slot,omitempty" msgpack:"slot,omitempty"`
 }
 
 // NIC is one network card.
@@ -87,6 +98,20 @@ type NIC struct {
 	Forward []string `yaml:"forward,omitempty" json:"forward,omitempty" msgpack:"forward,omitempty"`
 	// Model is the card that the guest sees; empty: virtio.
 	Model string `yaml:"model,omitempty" json:"model,omitempty" msgpack:"model,omitempty"`
+	// Network is one between guests alone. Its Bridge is made by vmctl.
+	Network string `yaml:"network,omitempty" json:"network,omitempty" msgpack:"network,omitempty"`
+	// VLAN, Filter and IP say what may pass; see network.Rules.
+	VLAN   int      `yaml:"vlan,omitempty" json:"vlan,omitempty" msgpack:"vlan,omitempty"`
+	Filter string   `yaml:"filter,omitempty" json:"filter,omitempty" msgpack:"filter,omitempty"`
+	IP     []string `yaml:"ip,omitempty" json:"ip,omitempty" msgpack:"ip,omitempty"`
+	// Removable and Slot are as those of a Disk.
+	Removable bool `yaml:"removable,omitempty" json:"removable,omitempty" msgpack:"removable,omitempty"`
+	Slot      int  `yaml:"slot,omitempty" json:"slot,omitempty" msgpack:"slot,omitempty"`
+}
+
+// Rules are what may pass the card's tap.
+func (n NIC) Rules() network.Rules {
+	return network.Rules{MAC: n.MAC, VLAN: n.VLAN, Filter: n.Filter, IP: n.IP}
 }
 
 // Protection says what the peer must be able to do when this host dies.
@@ -216,7 +241,7 @@ const (
 // in full although its file is sparse, for the guest may write all of it. The
 // screen's memory counts twice: QEMU has it, and the memory file a copy.
 func (s Spec) ResourceUse() Use {
-	memory := s.MemoryFile().Add(s.VideoMemory()).Add(overhead).Add(s.Memory / 256)
+	memory := s.MemoryFile().Add(s.VideoMemory()).Add(overhead).Add(s.RAM() / 256)
 	if s.Accel != AccelKVM {
 		memory = memory.Add(translations)
 	}

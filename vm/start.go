@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"vmctl/vm/guard"
+	"vmctl/vm/jail"
+	"vmctl/vm/life"
 	"vmctl/vm/network"
 )
 
@@ -84,7 +86,11 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 			return nil, err
 		}
 	}
-	warden, err := p.Launch(ctx, launchOf(r))
+	launch := launchOf(r)
+	if launch.Jail, err = jailOf(ctx, p, r); err != nil {
+		return nil, err
+	}
+	warden, err := p.Launch(ctx, launch)
 	if err != nil {
 		return nil, launchError(err)
 	}
@@ -118,7 +124,7 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 func (m *Machine) Adopt(ctx context.Context) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("adopt guest %q: %w", m.spec.Name, err)
+			err = fmt.Errorf("adopt guest %q: %w", m.Spec().Name, err)
 		}
 		var ended *endedError
 		if errors.As(err, &ended) {
@@ -205,6 +211,11 @@ func attachNICs(n Network, s Spec, undo *undoList) error {
 			if err := n.CheckTap(tap); err != nil {
 				return fmt.Errorf("nic %d: %w", i, err)
 			}
+		default:
+			continue
+		}
+		if err := n.Restrict(s.TapName(i), jail.User(s.UUID), nic.Rules()); err != nil {
+			return fmt.Errorf("nic %d: %w", i, err)
 		}
 	}
 	return nil
@@ -229,7 +240,7 @@ func (p Platform) Rejoin(s Spec) (bridges []string, err error) {
 }
 
 // Connect lets the cards of a machine that was started Offline hear the network.
-func (m *Machine) Connect() error { return setLinks(m.platform.Network, m.spec, network.Up) }
+func (m *Machine) Connect() error { return setLinks(m.platform.Network, m.Spec(), network.Up) }
 
 func setLinks(n Network, s Spec, to network.Link) error {
 	for i, nic := range s.NICs {
@@ -273,7 +284,7 @@ func dialUntilUp(ctx context.Context, p Platform, warden Guard, socket string) (
 		}
 		select {
 		case <-warden.Done():
-			return nil, &endedError{ending{}.exitOf(warden)}
+			return nil, &endedError{life.Ending{}.ExitOf(warden)}
 		case <-ctx.Done():
 			return nil, fmt.Errorf("its monitor %s does not answer: %w", filepath.Base(socket), err)
 		case <-retry.C:
@@ -293,7 +304,7 @@ func launchError(err error) error {
 	}
 	var gone *guard.GoneError
 	if errors.As(err, &gone) && gone.Record != nil {
-		return fmt.Errorf("%w: %s", errLaunch, ending{}.exit(gone.Record))
+		return fmt.Errorf("%w: %s", errLaunch, life.Ending{}.Exit(gone.Record))
 	}
 	return fmt.Errorf("%w: %w", errLaunch, err)
 }

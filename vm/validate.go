@@ -62,6 +62,8 @@ func (s Spec) check(h Host) findings {
 	s.checkNICs(&f)
 	s.checkBoot(&f)
 	s.checkBoard(&f)
+	s.checkSlots(&f, h)
+	f = append(f, s.Limits.Check(s.ResourceUse().Memory, slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Type != NICBridge }))...)
 	f = append(f, s.CloudInit.Check(len(s.NICs))...)
 	s.checkProtection(&f)
 	s.checkRestart(&f)

@@ -2,6 +2,7 @@ package vm
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"net"
@@ -12,6 +13,7 @@ import (
 	"vmctl/vm/cdrom"
 	"vmctl/vm/firmware"
 	"vmctl/vm/forward"
+	"vmctl/vm/network"
 	"vmctl/vm/tpm"
 )
 
@@ -101,6 +103,10 @@ func (s Spec) checkNICs(f *findings) {
 }
 
 func (n NIC) check(f *findings, i int) {
+	if err := cmp.Or(network.CheckPrivate(n.Network, n.Bridge), n.Rules().Check(n.Type == NICBridge)); err != nil {
+		f.add("nic %d: %v", i, err)
+		return
+	}
 	needs := map[string]bool{"bridge": n.Type == NICBridge, "tap": n.Type == NICTap}
 	switch n.Type {
 	case NICUser, NICBridge, NICTap:

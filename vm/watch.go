@@ -3,6 +3,7 @@ package vm
 import (
 	"time"
 
+	"vmctl/vm/life"
 	"vmctl/vm/qmp"
 )
 
@@ -10,7 +11,7 @@ import (
 type watcher struct {
 	machine *Machine
 	events  <-chan qmp.Event
-	tracker tracker
+	tracker life.Tracker
 }
 
 func (w *watcher) run() {
@@ -32,22 +33,22 @@ func (w *watcher) run() {
 				lost.Reset(lastWords)
 				continue
 			}
-			before := w.tracker.state
+			before := w.tracker.State
 			w.take(e)
 			switch {
-			case w.tracker.state == w.tracker.reported:
+			case w.tracker.State == w.tracker.Reported:
 				settled.Stop()
-			case w.tracker.state == StateRunning:
+			case w.tracker.State == StateRunning:
 				// At once: checkpoints stop the guest again and again, perhaps
 				// faster than anything settles.
 				settled.Stop()
-				w.tracker.changed()
+				w.tracker.Changed()
 				w.publish(Event{Kind: EventRunState, Time: time.Now()})
-			case w.tracker.state != before:
-				settled.Reset(settle)
+			case w.tracker.State != before:
+				settled.Reset(life.Settle)
 			}
 		case <-settled.C:
-			if w.tracker.changed() {
+			if w.tracker.Changed() {
 				w.publish(Event{Kind: EventRunState, Time: time.Now()})
 			}
 		case <-lost.C:
@@ -65,7 +66,7 @@ func stopped() *time.Timer {
 }
 
 func (w *watcher) take(e qmp.Event) {
-	if kind := w.tracker.apply(e.Name, e.Data); kind != "" {
+	if kind := w.tracker.Apply(e.Name, e.Data); kind != "" {
 		w.publish(Event{Kind: kind, Time: e.Time})
 	}
 }
@@ -92,19 +93,19 @@ func (w *watcher) drain() {
 func (w *watcher) finish() {
 	select {
 	case <-w.machine.requested:
-		w.tracker.ending.requested = true
+		w.tracker.Ending.Requested = true
 	default:
 	}
-	w.tracker.ending.failed, _ = w.machine.failed.Load().(ExitReason)
-	w.machine.exit = w.tracker.ending.exitOf(w.machine.guard)
-	w.tracker.state = StateStopped
+	w.tracker.Ending.Failed, _ = w.machine.failed.Load().(ExitReason)
+	w.machine.exit = w.tracker.Ending.ExitOf(w.machine.guard)
+	w.tracker.State = StateStopped
 	close(w.machine.done)
 	w.machine.log.Info("guest ended", "reason", w.machine.exit.Reason, "code", w.machine.exit.Code, "signal", w.machine.exit.Signal)
 	w.publish(Event{Kind: EventExited, Time: time.Now(), Exit: w.machine.exit})
 }
 
 func (w *watcher) publish(e Event) {
-	e.State = w.tracker.state
+	e.State = w.tracker.State
 	if slow := w.machine.feed.Publish(e); slow > 0 {
 		w.machine.log.Warn("a reader of events is too slow and missed some", "readers", slow)
 	}

@@ -46,6 +46,7 @@ type Backend struct {
 	Measurer    Measurer
 	Historian   Historian
 	Images      ImageKeeper
+	Fitter      Fitter
 }
 
 // Handler serves the API.
@@ -53,6 +54,7 @@ func (b *Backend) Handler() http.Handler {
 	mux := http.NewServeMux()
 	b.nodeRoutes(mux)
 	b.machineRoutes(mux)
+	b.hardwareRoutes(mux)
 	if b.Snapshotter != nil {
 		b.snapshotRoutes(mux)
 	}

@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"text/tabwriter"
@@ -40,6 +41,8 @@ func nodeCommand() *cli.Command {
 				&cli.StringFlag{Name: "advertise", Usage: "tell the peer to use `ADDR:PORT` instead of the address of --listen"},
 				&cli.StringFlag{Name: "accel", Value: "auto", Usage: "accelerator `NAME`: auto, kvm or tcg"},
 				&cli.StringFlag{Name: "watchdog", Usage: "watchdog `DEVICE` that resets this host if a guest cannot be stopped when its lease ends; default: none"},
+				&cli.BoolFlag{Name: "jail", Value: true, EnvVars: []string{"VMCTL_JAIL"}, Usage: "run each QEMU as a user of its own, who sees only its files"},
+				&cli.StringFlag{Name: "jail-paths", EnvVars: []string{"VMCTL_JAIL_PATHS"}, Usage: "more `PATHS` that each QEMU sees, separated by colons"},
 				&cli.StringFlag{Name: "metrics", Usage: "`ADDRESS`, or path of a socket, where a Prometheus server asks; default: none"},
 				&cli.StringFlag{Name: "guest-memory", Usage: "maximum memory `SIZE` for guests and replicas; copies made for checkpoints do not count; default: all memory of the host"},
 				&cli.StringFlag{Name: "memory-reserve", Usage: "memory `SIZE` to keep free: vmctl stops checkpoints before it uses this memory; default: 5 % of the host's, 256M to 2G"},
@@ -133,6 +136,10 @@ func overrule(c *cli.Context, config *node.Config) {
 			*field = c.String(name)
 		}
 	}
+	if c.IsSet("jail") {
+		config.Jail = new(c.Bool("jail"))
+	}
+	config.JailPaths = append(config.JailPaths, filepath.SplitList(c.String("jail-paths"))...)
 	if c.IsSet("verbose") {
 		config.Verbose = c.Bool("verbose")
 	}

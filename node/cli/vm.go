@@ -35,7 +35,7 @@ func vmCommand() *cli.Command {
 			Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "stop the guest first if it runs; remove it even if the peer does not answer", DisableDefaultText: true}},
 			Action: vmRemove,
 		},
-		login.Command(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmKeptCommand(), vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmCDROMCommand(),
+		login.Command(), login.Tune(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmKeptCommand(), vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmNICCommand(), vmCDROMCommand(),
 	)
 }
 

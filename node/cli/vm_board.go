@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"encoding/json"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -66,7 +65,7 @@ func busFields(c *cli.Context, guest string, fields map[string]any) error {
 	found := false
 	for i, d := range spec.Disks {
 		if !d.OnBoard() && (!one || d.Name == name) {
-			spec.Disks[i].Bus, found = bus, true
+			spec.Disks[i].Bus, spec.Disks[i].Removable, found = bus, d.Removable && bus == vm.BusVirtio, true
 		}
 	}
 	if !found || bus == "" {
@@ -84,9 +83,5 @@ func specOf(c *cli.Context, guest string) (spec vm.Spec, err error) {
 	if err != nil {
 		return spec, err
 	}
-	data, err := json.Marshal(v.Spec)
-	if err == nil {
-		err = json.Unmarshal(data, &spec)
-	}
-	return spec, err
+	return talk.SpecOf(v)
 }

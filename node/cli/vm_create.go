@@ -162,9 +162,9 @@ func forceFlag(usage string) cli.Flag {
 func vmSetCommand() *cli.Command {
 	return &cli.Command{
 		Name: "set", Usage: "change the spec of a guest", ArgsUsage: "NAME",
-		Description: `This changes only the settings that you give, at once. To change hardware (CPUs, memory, network cards, display,
-machine, CPU model, accelerator, kernel command line), stop the guest first. Disks, kernel and initrd cannot be
-changed, but 'vmctl vm disk resize' makes a disk larger. To clear the setting, use --after '' or --append ''.
+		Description: `This changes only the settings that you give, at once. Limits change while the guest runs, and so do CPUs and memory
+up to --max-cpus and --max-memory. For other hardware the command says whether to stop the guest first. See also
+'vmctl vm disk' and 'vmctl vm nic'. To clear the setting, use --after '' or --append ''.
 
 --nic can be repeated. The cards that you give replace all cards of the guest. Separate words by commas:
 ` + nicWords + `

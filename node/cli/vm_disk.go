@@ -10,7 +10,9 @@ import (
 )
 
 func vmDiskCommand() *cli.Command {
-	return talk.Group("disk", "make disks of a guest larger, and move them", vmDiskMoveCommand(), &cli.Command{
+	remove := removeCommand("disk", "DISK", "Unmount it in the guest first. Its file is kept, and the command says where.",
+		&cli.BoolFlag{Name: "delete", Usage: "delete its file, unless that was given by path=", DisableDefaultText: true})
+	return talk.Group("disk", "add, remove, enlarge and move disks; the guest may be running", addCommand("disk", "DISK", "20G,name=data"), remove, vmDiskMoveCommand(), &cli.Command{
 		Name: "resize", Usage: "make a disk larger; the guest may be running", ArgsUsage: "NAME DISK SIZE",
 		Description: "SIZE is the new size, such as 40G, or the increase with a plus, such as +10G. A disk cannot become smaller.\n" +
 			"A running guest sees the new size at once. Then enlarge the file system in the guest (growpart, resize2fs).\n\n" +

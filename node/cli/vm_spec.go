@@ -58,21 +58,23 @@ func specFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: otherwise("the node that creates it")},
 		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for a faster takeover; needs 53 MB there", DefaultText: otherwise("true"), Value: true},
 		&cli.BoolFlag{Name: "autostart", Usage: "start the guest when its home node boots, even if it was stopped", DisableDefaultText: true},
-	}, boardFlags(change), login.Flags(change))
+	}, boardFlags(change), limitFlags(change), login.Flags(change))
 }
 
 const specWords = `--disk and --nic can be repeated. Separate their words by commas:
    --disk 10G                            an empty disk; short for size=10G
    --disk image=FILE[,size=20G]          a copy of an image, enlarged to the size
    --disk path=FILE,format=raw           an existing disk, used where it is
-      more words: name=N, format=raw|qcow2, preallocate=true, bus=virtio|sata
+      more words: name=N, format=raw|qcow2, preallocate=true, bus=virtio|sata, removable=true
 ` + nicWords
 
 const nicWords = `   --nic user,forward=tcp:127.0.0.1:8080:80
                                          behind the host's address; host port 8080 leads to guest port 80
    --nic bridge=br0                      on a bridge of the host
+   --nic network=back                    on a network between guests alone, of both hosts
    --nic tap=tap0                        on an existing tap device
-      more words: mac=52:54:00:12:34:56, model=virtio|e1000e`
+      more words: mac=52:54:00:12:34:56, model=virtio|e1000e, removable=true, vlan=20,
+      filter=off (it may send with other MAC addresses), ip=10.0.0.5 (it may send with no other)`
 
 // specFields turns the flags that were given into fields of the spec file, so
 // that one strict parser judges both.
@@ -92,6 +94,9 @@ func specFields(c *cli.Context) (map[string]any, error) {
 		}
 	}
 	boardFields(c, fields)
+	if err := limitFields(c, fields); err != nil {
+		return nil, err
+	}
 	if told, err := login.Fields(c); err != nil {
 		return nil, err
 	} else if len(told) > 0 {
@@ -210,7 +215,7 @@ func checkEmpty(c *cli.Context) error {
 			}
 			value = int(size)
 		}
-		if (value == 0 || value == 0.0) && name != "priority" && name != "resync-rate" { // there 0 is one
+		if (value == 0 || value == 0.0) && !slices.Contains([]string{"priority", "resync-rate", "max-cpus", "cpu-limit", "cpu-weight"}, name) { // there 0 is one
 			return talk.Wrong(c, "--%s 0: use more than 0; %s is the default", name, flag.(cli.DocGenerationFlag).GetDefaultText())
 		}
 	}

@@ -4,9 +4,6 @@ import (
 	"context"
 	"fmt"
 	"reflect"
-	"slices"
-
-	"go.yaml.in/yaml/v3"
 
 	"vmctl/ha"
 	"vmctl/node/api"
@@ -14,11 +11,20 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/vm"
+	"vmctl/vm/plug"
 )
 
-// Change implements api.Machines. Protection, isolation, restart policy and autostart
-// change at once, hardware only while the guest is stopped.
+// Change implements api.Machines.
 func (c *Commands) Change(ctx context.Context, name string, change []byte, force bool) (api.VM, error) {
+	return Beside{c}.Refit(ctx, name, force, func(g *guest.Guest) (Refit, error) {
+		spec, err := vm.ChangeSpec(g.Spec(), change)
+		return Refit{Spec: plug.Inherit(g.Spec(), spec)}, err
+	})
+}
+
+// Refit changes a guest as wish says, which is called when nobody else can.
+func (b Beside) Refit(ctx context.Context, name string, force bool, wish func(*guest.Guest) (Refit, error)) (api.VM, error) {
+	c := b.Commands
 	g, err := c.ownGuest(name)
 	if err != nil {
 		return api.VM{}, err
@@ -30,7 +36,11 @@ func (c *Commands) Change(ctx context.Context, name string, change []byte, force
 		return api.VM{}, err
 	}
 	old := g.Spec()
-	spec, err := c.changed(ctx, g, old, change)
+	wanted, err := wish(g)
+	if err != nil {
+		return api.VM{}, err
+	}
+	spec, err := c.changed(ctx, g, old, wanted)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -39,37 +49,28 @@ func (c *Commands) Change(ctx context.Context, name string, change []byte, force
 			return api.VM{}, err
 		}
 	}
-	hardware := string(records.Hardware(spec)) != string(records.Hardware(old))
 	addresses, err := c.Both().Addresses("change", spec, &old, force)
 	if err != nil {
 		return api.VM{}, err
 	}
 	c.tellForced(spec.Name, addresses)
 	warnings := addresses.Warnings
-	if g.IsWanted() && (hardware || spec.Protection.Level != old.Protection.Level) {
+	if g.IsWanted() && (records.OtherHardware(old, spec) || spec.Protection.Level != old.Protection.Level) {
 		more, err := c.admitAlone("change", spec, force)
 		if err != nil {
 			return api.VM{}, err
 		}
 		warnings = append(warnings, more...)
 	}
-	if err := g.LoadCDs(ctx, spec); err != nil {
-		return api.VM{}, specError(fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, c.Node, err))
+	if change := func() error { return b.store(ctx, g, old, spec) }; wanted.Around == nil {
+		err = change()
+	} else {
+		var more []string
+		more, err = wanted.Around(spec, change)
+		warnings = append(warnings, more...)
 	}
-	if spec.Protection.Level != old.Protection.Level {
-		err := c.Core.Request(ctx, func(id uint64) ha.Event {
-			return ha.SetLevel{ID: id, Guest: ha.GuestID(g.ID), Level: ha.Level(spec.Protection.Level)}
-		})
-		if err != nil {
-			return api.VM{}, err
-		}
-	}
-	err = g.Write(func(r *records.Guest) {
-		r.Spec = spec
-		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // else the peer deletes its new replica
-	})
 	if err != nil {
-		return api.VM{}, err
+		return api.VM{}, specError(err)
 	}
 	if g.IsRunning() {
 		if err := vm.WriteSeed(spec, g.Layout); err != nil {
@@ -87,12 +88,31 @@ func (c *Commands) Change(ctx context.Context, name string, change []byte, force
 	return v, nil
 }
 
-// changed is the guest's spec with a change, if it may be made now.
-func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, change []byte) (vm.Spec, error) {
-	spec, err := vm.ChangeSpec(old, change)
-	if err != nil {
-		return spec, err
+// store has the guest be as a spec says.
+func (b Beside) store(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
+	if err := g.LoadCDs(ctx, spec); err != nil {
+		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, b.Node, err)
 	}
+	if err := guest.Refit(ctx, g, old, spec); err != nil {
+		return err
+	}
+	if spec.Protection.Level != old.Protection.Level {
+		err := b.Core.Request(ctx, func(id uint64) ha.Event {
+			return ha.SetLevel{ID: id, Guest: ha.GuestID(g.ID), Level: ha.Level(spec.Protection.Level)}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return g.Write(func(r *records.Guest) {
+		r.Spec = spec
+		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // else the peer deletes its new replica
+	})
+}
+
+// changed is the guest's spec with a change, if it may be made now.
+func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, wanted Refit) (vm.Spec, error) {
+	spec := wanted.Spec
 	if spec.Name != old.Name || spec.UUID != old.UUID {
 		return spec, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change", old.Name)
 	}
@@ -106,18 +126,13 @@ func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, cha
 		return spec, api.Errorf(api.Usage, "change %s: firmware, Secure Boot and TPM are chosen when a guest is created", old.Name).
 			WithHint("Create a new guest with `--disk image=FILE`; `vmctl vm show %s` names the files of its disks.", old.Name)
 	}
-	if !sameFiles(old, spec) {
+	if wanted.Around == nil && !plug.SameFiles(old, spec) {
 		return spec, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
-			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. For other changes, create a new guest.", old.Name)
+			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
 	}
-	if string(records.Hardware(spec)) != string(records.Hardware(old)) {
-		m, err := g.Risen(ctx) // one that is being started has the old hardware
-		if err != nil {
+	if records.OtherHardware(old, spec) {
+		if err := (Beside{c}).mayRefit(ctx, g, old, spec); err != nil {
 			return spec, err
-		}
-		if m != nil {
-			return spec, api.Errorf(api.Conflict, "change %s: its hardware can change only while it is stopped", old.Name).
-				WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
 		}
 	}
 	if spec.Recovery.Home == "" {
@@ -128,21 +143,4 @@ func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, cha
 	}
 	tell()
 	return spec, nil
-}
-
-func sameFiles(a, b vm.Spec) bool {
-	text := func(s vm.Spec) string {
-		s.Disks = slices.Clone(s.Disks)
-		for i, d := range s.Disks {
-			if !d.OnBoard() {
-				s.Disks[i].Bus = ""
-			}
-		}
-		out, err := yaml.Marshal([]any{s.Disks, s.Kernel, s.Initrd})
-		if err != nil {
-			return err.Error()
-		}
-		return string(out)
-	}
-	return text(a) == text(b)
 }

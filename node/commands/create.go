@@ -20,7 +20,7 @@ import (
 
 // Create implements api.Machines.
 func (c *Commands) Create(ctx context.Context, spec vm.Spec, force bool) (api.VM, error) {
-	return create(ctx, c, spec, force, nil)
+	return create(ctx, c, Beside{c}.Equip(spec), force, nil)
 }
 
 // create is Create. fill, if not nil, writes to the disks of the guest before there is one.

@@ -14,6 +14,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/output"
 )
 
 // Holder tries what it costs to hold the output of guests.
@@ -98,7 +99,7 @@ func advise(trial api.HeldTrial, latency time.Duration) (level, reason string) {
 // measure says what the guest's protection costs for a while.
 func measure(ctx context.Context, g *guest.Guest, span time.Duration, tell func(time.Duration)) (cost api.HeldCost, err error) {
 	began, busy := time.Now(), processorTime()
-	sent, received, known := g.Spec().Traffic()
+	sent, received, known := output.TrafficOf(g.Spec())
 	var last uint64
 	var pauses []time.Duration
 	var stood time.Duration
@@ -125,7 +126,7 @@ func measure(ctx context.Context, g *guest.Guest, span time.Duration, tell func(
 		task.Pause(ctx, time.Second/200)
 	}
 	seconds := time.Since(began).Seconds()
-	if out, in, ok := g.Spec().Traffic(); ok && known {
+	if out, in, ok := output.TrafficOf(g.Spec()); ok && known {
 		cost.Traffic = &api.HeldTraffic{Sent: float64(out-sent) / seconds, Received: float64(in-received) / seconds}
 	}
 	cost.CPU = (processorTime() - busy).Seconds() / seconds

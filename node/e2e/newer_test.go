@@ -31,6 +31,7 @@ func TestRollingUpgrade(t *testing.T) {
 	b.Binary = today
 	own, err := os.ReadFile(b.B.OwnQEMU())
 	b.must(err)
+	b.B.NoJail = true
 	b.must(b.B.Install("qemu-system-x86_64", regexp.MustCompile(`exec \S+`).ReplaceAllLiteralString(string(own), "exec "+newer)))
 	b.must(b.B.Signal(syscall.SIGTERM))
 	b.ended(b.B)

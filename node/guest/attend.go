@@ -20,7 +20,8 @@ import (
 func (g *Guest) attend(ctx context.Context, m *state.Machine) {
 	began := time.Now()
 	g.left = time.Time{} // it has what there was
-	m.Clock, m.Connections = g.clockOf(m), g.connectionsOf(m)
+	m.Clock = g.clockOf(m)
+	m.Connections.Store(g.connectionsOf(m, m.Open != nil))
 	g.Change(func(s *state.State) { s.Machine, s.Plan, s.Failure, s.Starting = m, nil, "", false })
 	g.sayKnown()
 	g.host.Alarms.Set(alarmStart, g.Name(), false, "")
@@ -35,6 +36,7 @@ func (g *Guest) attend(ctx context.Context, m *state.Machine) {
 	parts.Go(func() { g.Protect.KeepTried(run) })
 	parts.Go(func() { g.followEvents(run, m) })
 	parts.Go(func() { g.keepClock(run, m) })
+	parts.Go(func() { keepHardware(run, g, m) })
 	parts.Go(func() { keepTPM(run, g, m) })
 	parts.Go(func() { watchSilence(run, g, m) })
 	parts.Go(func() { g.watchConnections(run, m) })

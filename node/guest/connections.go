@@ -3,6 +3,7 @@ package guest
 import (
 	"context"
 	"fmt"
+	"reflect"
 	"time"
 
 	"vmctl/node/events"
@@ -13,13 +14,14 @@ import (
 )
 
 // connectionsOf makes the watch of a running guest's TCP connections.
-func (g *Guest) connectionsOf(m *state.Machine) *connections.Watch {
+func (g *Guest) connectionsOf(m *state.Machine, resumed bool) *connections.Watch {
 	spec, name := g.Spec(), g.Name()
-	config := connections.Config{Log: g.Log}
-	for i := range spec.NICs {
+	config := connections.Config{Log: g.Log, VLANs: map[string]int{}}
+	for i, n := range spec.NICs {
+		config.VLANs[spec.TapName(i)] = n.VLAN
 		config.Taps = append(config.Taps, spec.TapName(i))
 	}
-	if m.Open != nil {
+	if resumed {
 		config.Resumed = &connections.Resumed{
 			Open: m.Open, Held: m.Held,
 			Running: func(ctx context.Context) error { return awaitRunning(ctx, m) },
@@ -35,8 +37,14 @@ func (g *Guest) connectionsOf(m *state.Machine) *connections.Watch {
 // ends those that broke when it was resumed here.
 func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
 	resumable := func(s *state.State) bool { return s.Record.Spec.Protection.Resumes() }
-	if g.Await(ctx, resumable) == nil {
-		m.Connections.Run(ctx)
+	for cards := m.Spec().NICs; g.Await(ctx, resumable) == nil && ctx.Err() == nil; {
+		stop := task.Start(ctx, m.Connections.Load().Run)
+		_ = g.Await(ctx, func(s *state.State) bool { // a protector comes when new cards are there
+			return s.Protector != nil && !reflect.DeepEqual(cards, s.Record.Spec.NICs)
+		})
+		stop()
+		cards = g.Spec().NICs
+		m.Connections.Store(g.connectionsOf(m, false))
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"vmctl/node/records"
+	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/vm"
 )
@@ -22,6 +23,12 @@ func (g *Guest) startsRunning() error {
 // foundRunning is for an adopted guest: an agent that ended between the word and its
 // carrying out has told nobody that it was done.
 func (g *Guest) foundRunning(ctx context.Context, m *state.Machine) error {
+	if does, _ := m.Doing(ctx); does == "prelaunch" && g.Protect.Output.Strict() { // it was to get its gate first
+		if err := run.Silence(ctx, g.Guest, m); err != nil {
+			return err
+		}
+		return m.Continue(ctx)
+	}
 	if paused := g.Now().Record.Paused; paused == nil || !*paused {
 		return nil
 	}

@@ -11,96 +11,17 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/snapshot/wire"
-	"vmctl/vm"
 	"vmctl/vm/disk"
 )
 
-// growth is a disk of a running guest that is to be larger. QEMU refuses that under
-// a mirror, so the goroutine that protects the guest does it between two protectors.
-type growth struct {
-	disk int
-	size int64 // bytes
-	done chan error
-}
-
-// Bounds of it.
-const (
-	growBound  = 30 * time.Second // until the mirrors are down
-	growAnswer = 10 * time.Second // of QEMU and the file system
-)
-
-// asked is what the user wants to grow; nil: nothing.
-func (s *Side) asked() *growth {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.growing
-}
-
-// ask exchanges that wish for another, if it is was, and says whether it did.
-func (s *Side) ask(was, wish *growth) bool {
-	s.mu.Lock()
-	if s.growing != was {
-		s.mu.Unlock()
-		return false
-	}
-	s.growing = wish
-	s.mu.Unlock()
-	s.guest.Change(func(*state.State) {}) // who waits for a wish looks again
-	return true
-}
+// growAnswer bounds what QEMU and the file system take.
+const growAnswer = 10 * time.Second
 
 // Grow has a disk of the running guest made larger, and waits for that, not
 // for the replica. After an error it may be all the same; agreeOnSizes sees to it.
 func (s *Side) Grow(ctx context.Context, m *state.Machine, i int, size int64) error {
-	wish := &growth{disk: i, size: size, done: make(chan error, 1)}
-	wait, cancel := context.WithTimeout(ctx, growBound)
-	defer cancel()
-	if !s.ask(nil, wish) {
-		return errors.New("another of its disks is being made larger")
-	}
-	why := errors.New("the guest has stopped")
-	select {
-	case err := <-wish.done:
-		return err
-	case <-m.Done():
-	case <-wait.Done():
-		why = fmt.Errorf("cannot stop its disk mirrors to the peer: %w", wait.Err())
-	}
-	if s.ask(wish, nil) { // it is withdrawn
-		return why
-	}
-	select { // it has begun and is bounded
-	case err := <-wish.done:
-		return err
-	case <-m.Done():
-		return why
-	}
-}
-
-// sayGrowing tells people why the replica does not count for now.
-func (s *Side) sayGrowing() {
-	wish, spec := s.asked(), s.guest.Spec()
-	if wish == nil || spec.Protection.Level == vm.ProtectNone {
-		return
-	}
-	s.guest.Change(func(s *state.State) {
-		s.Phase = state.Outdated
-		s.Reason = fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large and all data was compared", spec.Disks[wish.disk].Name)
-	})
-}
-
-// growAsked does what the user has asked for, if anything. unmirrored is why the
-// mirrors are still there.
-func (s *Side) growAsked(ctx context.Context, m *state.Machine, unmirrored error) {
-	wish := s.asked()
-	if wish == nil || !s.ask(wish, nil) {
-		return
-	}
-	err := unmirrored
-	if err == nil {
-		err = s.growNow(ctx, m, wish.disk, wish.size)
-	}
-	wish.done <- err
+	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large and all data was compared", s.guest.Spec().Disks[i].Name)
+	return s.between(ctx, m, why, func(ctx context.Context) error { return s.growNow(ctx, m, i, size) })
 }
 
 // growNow makes a disk without a mirror larger: first the replica is outdated, then

@@ -169,7 +169,7 @@ func (o *Output) opened() bool {
 // join puts a new gate before the guest's cards, unless there is one since it went on.
 func (o *Output) join(ctx context.Context, m *state.Machine) (gate *output.Gate, err error) {
 	if gate, m.Gate = m.Gate, nil; gate == nil {
-		if gate, err = m.HoldOutput(ctx); err != nil {
+		if gate, err = output.Hold(ctx, m.Machine); err != nil {
 			return nil, err
 		}
 	}
@@ -212,7 +212,7 @@ func (o *Output) follow(ctx context.Context, m *state.Machine) {
 				_ = m.Gate.Close()
 				m.Gate = nil
 			}
-			if err := m.FreeOutput(ctx); err != nil {
+			if err := output.Free(ctx, m.Machine); err != nil {
 				o.side.guest.Log.Warn("cannot let the guest send by itself; trying again", "error", err)
 				task.Pause(ctx, time.Second)
 				continue
@@ -295,7 +295,7 @@ func (o *Output) end(ctx context.Context, m *state.Machine) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), freeBound)
 	defer cancel()
-	if err := m.FreeOutput(ctx); err != nil {
+	if err := output.Free(ctx, m.Machine); err != nil {
 		guest.Log.Info("what the guest sends is dropped until an agent runs again", "reason", err)
 	}
 }

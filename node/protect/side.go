@@ -67,9 +67,9 @@ type Side struct {
 	host  *Host
 	disks []records.DiskSize // as the guest sees them; Keep's
 
-	mu      sync.Mutex
-	growing *growth // asked for by the user, not begun
-	lost    string  // why replication stopped last; empty: the replica was complete since
+	mu   sync.Mutex
+	wish *rebuild // asked for by the user, not begun
+	lost string   // why replication stopped last; empty: the replica was complete since
 }
 
 // New is the side of a guest that nobody protects yet.
@@ -87,9 +87,10 @@ const (
 
 // Keep keeps the running guest's replica on the peer up to date, as long as the guest
 // runs here, at the level its user wants at the time. Between two protectors its disks
-// have no mirrors: then they grow.
+// have no mirrors: then its hardware changes.
 func (s *Side) Keep(ctx context.Context, m *state.Machine) {
 	defer s.End() // an adopted machine has a protector, also if ctx has ended already
+	s.complete(ctx, m)
 	s.Instants.endLeft(ctx, m)
 	s.Moves.found(ctx, m)
 	defer task.Start(ctx, func(ctx context.Context) { s.Output.follow(ctx, m) })()
@@ -110,13 +111,13 @@ func (s *Side) Keep(ctx context.Context, m *state.Machine) {
 		}
 		unmirrored := ctx.Err()
 		if unmirrored == nil {
-			s.sayGrowing()
+			s.sayAsked()
 			unmirrored = s.stopMirror(ctx)
 		}
 		s.End()
 		watcher()
 		changed()
-		s.growAsked(ctx, m, unmirrored)
+		s.doAsked(ctx, unmirrored)
 	}
 }
 
@@ -439,7 +440,7 @@ func (s *Side) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
 	if spec.Protection.Resumes() {
 		config.RAM, config.RAMSize = layout.RAM(), int64(spec.MemoryFile())
 		config.Output, config.Budget = s.Output, s.Output.budget
-		config.Connections = func() []byte { return m.Connections.List() } // it has them before the first checkpoint
+		config.Connections = func() []byte { return m.Connections.Load().List() } // it has them before the first checkpoint
 		if spec.VideoMemory() != 0 {
 			config.Screen = func(ctx context.Context) error { return refreshScreen(ctx, m, layout.RAM()) }
 		}

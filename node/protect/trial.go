@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"sync"
 	"time"
 
@@ -78,6 +79,7 @@ func (s *Side) KeepTried(ctx context.Context) {
 	letBegin(ctx, s.guest.Now().Machine)
 	for ctx.Err() == nil {
 		found, wait := api.Trial{State: api.TrialUnknown}, trialEvery
+		shape := trial.Shape(s.guest.Spec())
 		level, linked := s.level(), s.guest.Now().Phase == state.Synced
 		if (vm.Protection{Level: level}).Resumes() {
 			verdict, err := s.try(ctx)
@@ -97,7 +99,7 @@ func (s *Side) KeepTried(ctx context.Context) {
 		soon, cancel := context.WithTimeout(ctx, wait)
 		_ = s.guest.Await(soon, func(now *state.State) bool {
 			back := found.Reason != "" && !linked && now.Phase == state.Synced // the peer that could not be asked
-			return now.Level() != level || back
+			return now.Level() != level || back || !reflect.DeepEqual(shape, trial.Shape(now.Record.Spec))
 		})
 		cancel()
 	}

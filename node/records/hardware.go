@@ -1,12 +1,14 @@
 package records
 
 import (
+	"bytes"
 	"crypto/sha256"
 
 	"github.com/vmihailenco/msgpack/v5"
 
 	"vmctl/vm"
 	"vmctl/vm/cdrom"
+	"vmctl/vm/limits"
 	"vmctl/vm/seed"
 )
 
@@ -15,6 +17,7 @@ import (
 func Hardware(spec vm.Spec) []byte {
 	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false
 	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, cdrom.Empty(spec.CDROMs)
+	spec.Limits = limits.Limits{}
 	if spec.CloudInit != nil { // what the disk says is no part of any state
 		spec.CloudInit = new(seed.CloudInit)
 	}
@@ -25,3 +28,6 @@ func Hardware(spec vm.Spec) []byte {
 	sum := sha256.Sum256(data)
 	return sum[:]
 }
+
+// OtherHardware says whether two specs differ in it.
+func OtherHardware(a, b vm.Spec) bool { return !bytes.Equal(Hardware(a), Hardware(b)) }

@@ -8,6 +8,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/output"
 )
 
 // Saved is the state of a guest at one instant that a QEMU is to go on from.
@@ -83,7 +84,7 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 	if err := m.LoadDevices(ctx, saved.Devices, saved.RAM); err != nil {
 		return err
 	}
-	if err := silence(ctx, g, m); err != nil {
+	if err := Silence(ctx, g, m); err != nil {
 		return err
 	}
 	now := g.Now()
@@ -115,13 +116,13 @@ func silent(g *state.Guest) bool {
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// silence puts a gate before the cards of such a guest, which must not run without. The error
+// Silence puts a gate before the cards of such a guest, which must not run without. The error
 // is a vm.ErrLacks: it says nothing against the guest's state, which is kept.
-func silence(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
+func Silence(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
 	if !silent(g) {
 		return nil
 	}
-	if m.Gate, err = m.HoldOutput(ctx); err != nil {
+	if m.Gate, err = output.Hold(ctx, m.Machine); err != nil {
 		return fmt.Errorf("%w: %w", vm.ErrLacks, err)
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/limits"
 )
 
 // Runner starts the machines of this host.
@@ -44,6 +45,8 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 		return nil, ErrUnleased
 	}
 	m := &state.Machine{Epoch: epoch}
+	gated := silent(g) && !options.Paused
+	options.Paused = options.Paused || gated
 	request := r.Request(g, epoch, s.Deadline, options)
 	request.Guarded = func(guard vm.Guard) { m.Release = r.KeepLease(g, guard, epoch) }
 	var err error
@@ -51,6 +54,17 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 		if m.Release != nil {
 			m.Release()
 		}
+		return nil, err
+	}
+	if gated {
+		if err = Silence(ctx, g, m); err == nil {
+			err = m.Continue(ctx)
+		}
+	}
+	if err != nil {
+		m.KillNow()
+		<-m.Done()
+		m.Close()
 		return nil, err
 	}
 	return m, nil
@@ -79,6 +93,7 @@ func MapFile(l vm.Layout) string { return filepath.Join(l.Runtime, "dirty.map") 
 // and what a killed agent had made for it.
 func (r *Runner) Sweep(g *state.Guest) {
 	r.Forget(g)
+	limits.Sweep()
 	if err := vm.Clean(r.Platform, g.Spec(), g.Layout, false); err != nil {
 		g.Log.Warn("cannot remove all files of the stopped guest", "error", err)
 	}

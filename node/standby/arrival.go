@@ -13,6 +13,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/peer"
 	"vmctl/node/records"
+	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/snapshot/replica"
@@ -256,13 +257,13 @@ func (s Ahead) screenOf(ctx context.Context, a *arrival) ([]byte, error) {
 		return nil, err
 	}
 	defer conn.Close()
-	return pull.Read(conn, int64(spec.Memory), int(spec.VideoMemory()))
+	return pull.Read(conn, int64(spec.RAM()), int(spec.VideoMemory()))
 }
 
 // pull has the guest's memory come.
 func (s Ahead) pull(feed pull.Taker, memory records.Arriving) *pull.Pull {
 	return pull.Start(pull.Config{
-		Taker: feed, Size: int64(s.guest.Spec().Memory), Patience: patience, Log: s.guest.Log,
+		Taker: feed, Size: int64(s.guest.Spec().RAM()), Patience: patience, Log: s.guest.Log,
 		Dial: func(ctx context.Context) (*wire.Conn, error) {
 			return s.dialPages(ctx, records.PagesRequest{Token: memory.Token})
 		},
@@ -339,6 +340,9 @@ func (s Ahead) receive(ctx context.Context, taking ha.TakeOver, a *arrival, m *s
 	if err := m.Connect(); err != nil { // a bridge takes a moment until it forwards
 		return err
 	}
+	if err := run.Silence(ctx, s.guest, m); err != nil {
+		return err
+	}
 	was := s.stateAfter(replica.Checkpoint{RunState: string(runState(ran))})
 	err := s.takeDisks(ctx, taking.Epoch, func(p *records.Place) {
 		p.Resuming, p.Arriving = was, &a.memory
@@ -397,7 +401,7 @@ func (s Ahead) PullOn(ctx context.Context, pid int) (*pull.Pull, error) {
 	if now.Place.Arriving == nil {
 		return nil, nil
 	}
-	feed, err := vm.FindFeed(ctx, pid, s.guest.Layout, now.Record.Spec.Memory)
+	feed, err := vm.FindFeed(ctx, pid, s.guest.Layout, now.Record.Spec.RAM())
 	if err != nil {
 		return nil, err
 	}

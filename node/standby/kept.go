@@ -16,6 +16,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/snapshot/checkpoint"
+	"vmctl/vm/disk"
 )
 
 // keptPrefix begins the names of the directories that have a former owner's
@@ -93,6 +94,13 @@ func (s *Side) makeRoom(place records.Place, request records.OpenRequest, given 
 		}
 		if err := shorten(s.replicaDisk(d.Name), d.Size); err != nil {
 			return err
+		}
+	}
+	for _, d := range place.Disks { // copies of those that the guest has lost: its owner has kept them
+		if path := s.replicaDisk(d.Name); place.Epoch == 0 && !slices.ContainsFunc(request.Disks, func(o records.DiskSize) bool { return o.Name == d.Name }) {
+			if err := errors.Join(checkpoint.DiscardUndo(path), disk.Discard(path)); err != nil {
+				return err
+			}
 		}
 	}
 	if place.Epoch == 0 || given {

@@ -138,6 +138,8 @@ func (s *Side) waitBase(ctx context.Context) (ram, reason string) {
 		return "", "the replica does not answer: " + err.Error()
 	case !status.Complete && status.Coming == "":
 		return "", "the replica has no checkpoint yet"
+	case len(now.Place.Disks) != len(now.Record.Spec.Disks):
+		return "", "the guest has other disks than its replica"
 	case now.Lacks != "":
 		return "", now.Lacks
 	case status.Coming != "": // what is here beside it does not count any more

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"sync/atomic"
 	"time"
 
 	"vmctl/migrate/pull"
@@ -8,6 +9,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/network/connections"
 	"vmctl/vm/output"
+	"vmctl/vm/plug"
 )
 
 // Machine is the QEMU that runs the guest here, and under which epoch.
@@ -27,8 +29,8 @@ type Machine struct {
 	// Open are the connections that the guest had at the checkpoint from which it was
 	// resumed, as far as they are known; nil: it was not resumed.
 	Open        []byte
-	Held        bool               // nobody has heard of what it did after that checkpoint
-	Connections *connections.Watch // nil before it is attended
+	Held        bool                              // nobody has heard of what it did after that checkpoint
+	Connections atomic.Pointer[connections.Watch] // nil before it is attended
 	// Gate has been before its cards since before it went on; nil: there was none, or whoever
 	// holds its output has it.
 	Gate *output.Gate
@@ -50,4 +52,9 @@ func (m *Machine) Close() {
 	}
 	_ = m.Machine.Close()
 	_ = m.Guard().Close()
+}
+
+// Pluggable is the guest's machine for a change of its hardware.
+func (g *Guest) Pluggable(m *Machine) plug.Machine {
+	return plug.Machine{Machine: m.Machine, Placed: g.Placed(), Replica: g.Now().Place.Replica}
 }

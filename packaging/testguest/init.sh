@@ -13,12 +13,14 @@ for word in $line; do
   guest.ip=*) ip=${word#*=} ;;
   guest.gw=*) gw=${word#*=} ;;
   guest.agent=*) agent=${word#*=} ;;
+  guest.shell=*) shell=${word#*=} ;;
   guest.watchdog=*) watchdog=${word#*=} ;;
   esac
 done
 while read -r module; do
   case $module in
   *virtio_console*) [ "$agent" = 1 ] || continue ;;
+  *balloon*) [ "$shell" = 1 ] || continue ;;
   *watchdog* | *softdog*) [ "$watchdog" = 1 ] || continue ;;
   esac
   insmod "/modules/$module" || echo "init: $module does not load"
@@ -38,6 +40,9 @@ if [ "$agent" = 1 ]; then
     [ "$(cat "$port/name")" != org.qemu.guest_agent.0 ] || /usr/sbin/qemu-ga -d -m virtio-serial -p "/dev/${port##*/}" -t /run -f /run/qga.pid
   done
 fi
+
+# A machine for a test to type in, which does no work.
+while [ "$shell" = 1 ]; do PS1="ready> " sh; done
 
 echo 1 >/proc/sys/kernel/sysrq
 echo "init: starting the workload"

@@ -42,7 +42,7 @@ func listen(path string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Chmod(path, 0o600); err != nil {
+	if err := os.Chmod(path, 0o666); err != nil { // QEMU is another user; the directory keeps the rest out
 		return nil, errors.Join(err, listener.Close())
 	}
 	return listener, nil

@@ -16,6 +16,7 @@ import (
 type Mirror struct {
 	Monitor qmp.Executor
 	Disks   []string // names, in the order of the command line
+	Numbers []int    // of these disks
 	Target  string   // unix socket of an NBD server that has an export for each disk
 	Export  string   // QEMU's own NBD socket, with the same names
 }
@@ -50,7 +51,7 @@ func (m *Mirror) Start(ctx context.Context) error {
 	if err := m.run(ctx, "nbd-server-start", server); err != nil {
 		return fmt.Errorf("export the disks: %w", err)
 	}
-	nodes, _, err := Of(ctx, m.Monitor, len(m.Disks))
+	nodes, _, err := Of(ctx, m.Monitor, m.Numbers...)
 	if err != nil {
 		return err
 	}

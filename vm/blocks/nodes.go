@@ -90,16 +90,16 @@ func present(there map[string]node, disk int) (used, unused Nodes) {
 	return used, unused
 }
 
-// Of are the nodes that the first disks of a running guest use now, and their sizes as it
+// Of are the nodes that these disks of a running guest use now, and their sizes as it
 // sees them; 0: QEMU does not know the disk.
-func Of(ctx context.Context, monitor qmp.Executor, disks int) ([]Nodes, []int64, error) {
+func Of(ctx context.Context, monitor qmp.Executor, disks ...int) ([]Nodes, []int64, error) {
 	there, err := list(ctx, monitor)
 	if err != nil {
 		return nil, nil, err
 	}
-	nodes, sizes := make([]Nodes, disks), make([]int64, disks)
+	nodes, sizes := make([]Nodes, len(disks)), make([]int64, len(disks))
 	for i := range nodes {
-		nodes[i], _ = present(there, i)
+		nodes[i], _ = present(there, disks[i])
 		sizes[i] = there[nodes[i].Top].Image.Size
 	}
 	return nodes, sizes, nil

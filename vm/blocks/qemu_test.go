@@ -67,7 +67,7 @@ func (b *bench) holds(what string) {
 			names = append(names, name)
 		}
 	}
-	now, sizes, err := Of(b.t.Context(), b.qemu, 1)
+	now, sizes, err := Of(b.t.Context(), b.qemu, 0)
 	if err != nil || len(names) != 3 || sizes[0] != size || nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record || len(nodes[now[0].Base].Bitmaps) > 0 {
 		b.t.Fatalf("%s: %v: QEMU has %v, the disk of %d bytes in %s, and not in %s", what, err, names, sizes[0], nodes[now[0].File].File, b.record)
 	}

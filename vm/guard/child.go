@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 
+	"vmctl/vm/jail"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -45,12 +47,22 @@ func spawn(l *Launch) (*child, error) {
 	}
 	defer log.Close()
 	c := &child{pidfd: -1, tasks: -1}
-	c.pid, err = syscall.ForkExec(program, l.Argv, &syscall.ProcAttr{
+	attr := &syscall.ProcAttr{
 		Dir:   cmp.Or(l.Dir, "/"),
 		Env:   childEnv(l.Env),
 		Files: []uintptr{null.Fd(), log.Fd(), log.Fd()},
 		Sys:   &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, PidFD: &c.pidfd},
-	})
+	}
+	start := func() (err error) {
+		c.pid, err = syscall.ForkExec(program, l.Argv, attr)
+		return err
+	}
+	if l.Jail == nil {
+		err = start()
+	} else if err = l.Jail.Run(attr.Sys, start); errors.Is(err, jail.ErrImpossible) {
+		fmt.Fprintf(log, "vmctl: QEMU runs as the agent's user: %v\n", err)
+		err = start()
+	}
 	if err != nil {
 		return nil, fmt.Errorf("start QEMU %s: %w", program, err)
 	}

@@ -1,8 +1,8 @@
 // Package network makes and removes the host's end of a guest's network card:
 // a persistent tap, attached to a bridge.
 //
-// It must not know of guests: it gets names and addresses. It makes no bridge
-// and changes none beyond adding its port, except that a bridge without ports
+// It must not know of guests: it gets names and addresses. It makes the bridges of
+// private networks, and changes no other beyond adding its port, except that a bridge without ports
 // keeps the address it has.
 //
 // Invariants:

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"regexp"
 	"strconv"
+	"syscall"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -18,8 +20,8 @@ var (
 	errNoBridge = errors.New("no such bridge")
 	// errNoTap: the host has no tap of that name.
 	errNoTap = errors.New("no such tap")
-	// errInUse: a running program has the tap open.
-	errInUse = errors.New("tap is in use")
+	// ErrInUse: a running program has the tap open.
+	ErrInUse = errors.New("tap is in use")
 )
 
 // BridgeAdvice is what makes a bridge lead to the network.
@@ -70,6 +72,7 @@ func Attach(tap, bridge, guestMAC string) (err error) {
 			err = errors.Join(err, Remove(tap))
 		}
 	}()
+	hush(tap)
 	return join(tap, master, mac)
 }
 
@@ -212,7 +215,10 @@ func Remove(tap string) error {
 		return nil
 	}
 	if err == nil {
-		err = netlink.LinkDel(link)
+		if queue, absent := netlink.LinkByName(queueOf(tap)); absent == nil {
+			err = netlink.LinkDel(queue)
+		}
+		err = errors.Join(err, netlink.LinkDel(link))
 	}
 	if err != nil && !missing(err) {
 		return fmt.Errorf("remove tap %s: %w", tap, err)
@@ -237,11 +243,17 @@ func CheckTap(name string) error {
 
 // CheckBridge says whether the host has a bridge.
 func CheckBridge(name string) error {
+	if isPrivate(name) {
+		return nil // it is made when it is needed
+	}
 	_, err := findBridge(name)
 	return err
 }
 
 func findBridge(name string) (netlink.Link, error) {
+	if isPrivate(name) {
+		return makePrivate(name)
+	}
 	link, err := netlink.LinkByName(name)
 	if missing(err) {
 		return nil, fmt.Errorf("%w: %s: make it, and %s", errNoBridge, name, BridgeAdvice)
@@ -278,6 +290,18 @@ func remake(name string) error {
 // hold takes hold of a tap for a moment: with persist it exists from then on.
 // The header is what virtio-net needs for checksum and segmentation offload.
 func hold(name string, persist bool) error {
+	return holding(name, func(fd int) error {
+		if !persist {
+			return nil
+		}
+		return os.NewSyscallError("keep it", unix.IoctlSetInt(fd, unix.TUNSETPERSIST, 1))
+	})
+}
+
+func holding(name string, do func(fd int) error) error {
+	// A process that is started meanwhile would have the tap for a moment longer.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("open /dev/net/tun: %w", err)
@@ -290,15 +314,9 @@ func hold(name string, persist bool) error {
 	request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
 		if errors.Is(err, unix.EBUSY) {
-			return errInUse
+			return ErrInUse
 		}
 		return fmt.Errorf("take hold of it: %w", err)
 	}
-	if !persist {
-		return nil
-	}
-	if err := unix.IoctlSetInt(fd, unix.TUNSETPERSIST, 1); err != nil {
-		return fmt.Errorf("keep it: %w", err)
-	}
-	return nil
+	return do(fd)
 }

@@ -260,7 +260,7 @@ func TestQEMUOpensTap(t *testing.T) {
 			t.Fatal("QEMU does not open the tap")
 		}
 	}
-	if err := Attach(tap, "br0", testMAC); !errors.Is(err, errInUse) {
+	if err := Attach(tap, "br0", testMAC); !errors.Is(err, ErrInUse) {
 		t.Errorf("attach of a tap in use: %v", err)
 	}
 	if err := qemu.Process.Kill(); err != nil {

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/jail"
 	"vmctl/vm/qmp"
 )
 
@@ -25,11 +26,11 @@ func Check() error {
 }
 
 // beside starts swtpm, which ends with the shell's process, and then has that become QEMU.
-// Their paths are relative: swtpm's options cannot hold a comma.
-const beside = `mkdir -p "$1" && rm -f "$2" && cd "$1" && ln -sfn "${2%/*}" sockets || exit
-setpriv --pdeathsig KILL swtpm socket --tpm2 --tpmstate dir=.,mode=0600 --ctrl "type=unixio,path=sockets/${2##*/}" &
+// No directory is in swtpm's options, which cannot hold a comma.
+const beside = `mkdir -p "$1" && rm -f "$2" && cd "${2%/*}" || exit
+TPM_PATH=$1 setpriv --pdeathsig KILL swtpm socket --tpm2 --ctrl "type=unixio,path=${2##*/}" &
 until [ -S "$2" ]; do kill -0 $! 2>/dev/null || exit; sleep 0.01; done
-rm sockets; cd /; shift 2; exec "$@"`
+cd /; shift 2; exec "$@"`
 
 // Dir is where swtpm has the files of one guest.
 type Dir string
@@ -74,7 +75,7 @@ func (d Dir) Changed() bool {
 
 // Store brings the disk up to date. The guest must have run in this QEMU. read gives what the disk
 // has: QEMU tells its monitor of no write that failed.
-func (d Dir) Store(ctx context.Context, monitor qmp.Executor, read func() ([]byte, error)) error {
+func (d Dir) Store(ctx context.Context, monitor qmp.Executor, pid int, read func() ([]byte, error)) error {
 	state, err := os.ReadFile(d.state()) // swtpm replaces it in one step
 	if err != nil {
 		return err
@@ -92,9 +93,12 @@ func (d Dir) Store(ctx context.Context, monitor qmp.Executor, read func() ([]byt
 		return err
 	}
 	defer file.Close()
+	name, err := jail.Pass(pid, file, record) // the command takes no path with a blank
+	if err != nil {
+		return err
+	}
 	for _, at := range copies { // one is whole whenever the power fails
-		// By its number: the command takes no path with a blank.
-		line := fmt.Sprintf(`qemu-io %s "write -q -f -s /proc/%d/fd/%d %d %d"`, Drive, os.Getpid(), file.Fd(), at, len(record))
+		line := fmt.Sprintf(`qemu-io %s "write -q -f -s %s %d %d"`, Drive, name, at, len(record))
 		var said string
 		if err := monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &said); err != nil {
 			return err

@@ -77,7 +77,7 @@ func TestStoredIsWhatTheDiskHas(t *testing.T) {
 		t.Fatal(err)
 	}
 	for written, content := range [][]byte{diskOf(nil, nil), diskOf(record, nil), diskOf(record, record)} {
-		err := d.Store(t.Context(), silent{}, func() ([]byte, error) { return content, nil })
+		err := d.Store(t.Context(), silent{}, 0, func() ([]byte, error) { return content, nil })
 		if lacks := written < len(copies); (err != nil) != lacks || d.Changed() != lacks {
 			t.Errorf("%d copies were written: %v, still to be stored: %v", written, err, d.Changed())
 		}

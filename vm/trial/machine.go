@@ -97,7 +97,7 @@ func prepare(p Place, shape *vm.Spec) (m *machine, remove func() error, err erro
 		return errors.Join(os.RemoveAll(dir), err)
 	}
 	m = &machine{layout: vm.Layout{State: dir, Runtime: dir, RAMFile: ram}, said: filepath.Join(dir, "said")}
-	err = errors.Join(os.MkdirAll(p.RAMDir, 0o700), os.MkdirAll(m.layout.Disks(), 0o700), sparse(ram, int64(shape.Memory)))
+	err = errors.Join(os.MkdirAll(p.RAMDir, 0o700), os.MkdirAll(m.layout.Disks(), 0o700), sparse(ram, int64(shape.RAM())))
 	for _, d := range shape.Disks {
 		err = errors.Join(err, sparse(m.layout.Disk(d, false).Path, diskSize))
 	}

@@ -49,6 +49,7 @@ type Place struct {
 func Shape(s vm.Spec) vm.Spec {
 	shape := vm.Spec{
 		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,
+		Hotplug: s.Hotplug, MaxCPUs: s.MaxCPUs, MaxMemory: s.MaxMemory,
 		PVPanic: s.PVPanic, RNG: s.RNG, GuestAgent: s.GuestAgent,
 		Firmware: s.Firmware, SecureBoot: s.SecureBoot, TPM: s.TPM, Tablet: s.Tablet, CDROMs: cdrom.Empty(s.CDROMs),
 	}
@@ -56,10 +57,10 @@ func Shape(s vm.Spec) vm.Spec {
 		shape.CloudInit = new(seed.CloudInit)
 	}
 	for i, d := range s.Disks {
-		shape.Disks = append(shape.Disks, vm.Disk{Name: fmt.Sprintf("disk%d", i), Format: vm.FormatRaw, Preallocate: d.Preallocate, Bus: d.Bus})
+		shape.Disks = append(shape.Disks, vm.Disk{Name: fmt.Sprintf("disk%d", i), Format: vm.FormatRaw, Preallocate: d.Preallocate, Bus: d.Bus, Removable: d.Removable, Slot: d.Slot})
 	}
 	for i, n := range s.NICs {
-		card := vm.NIC{Type: vm.NICBridge, Model: n.Model, MAC: fmt.Sprintf("52:54:00:00:00:%02x", i)}
+		card := vm.NIC{Type: vm.NICBridge, Model: n.Model, Removable: n.Removable, Slot: n.Slot, MAC: fmt.Sprintf("52:54:00:00:00:%02x", i)}
 		if n.Type == vm.NICUser {
 			card.Type = vm.NICUser // has a state of its own
 		}

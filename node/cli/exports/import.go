@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/node/cli/images"
 	"vmctl/node/cli/snapshots"
 	"vmctl/node/cli/talk"
 	"vmctl/vm"
@@ -20,7 +21,7 @@ import (
 // Import is `vmctl import`.
 func Import() *cli.Command {
 	return &cli.Command{
-		Name: "import", Usage: "make a guest of a file, also of one from another hypervisor", ArgsUsage: "FILE|DIR|ssh://root@HOST",
+		Name: "import", Usage: "make a guest of a file, also of one from another hypervisor", ArgsUsage: "FILE|DIR|URL|ssh://root@HOST",
 		Description: "A guest that `vmctl export` wrote has its name, UUID and addresses, and goes on where it was: it must not\n" +
 			"run on at the other site.\n\n" +
 			"Others come as OVA, OVF, .vmx, .vbox, libvirt's XML or Proxmox VE's .conf, with their disks beside, or as one\n" +
@@ -30,6 +31,7 @@ func Import() *cli.Command {
 			"Examples:\n   vmctl import /mnt/usb/till.vmctl --dry-run\n   vmctl import till.vmctl --name till-test --start\n   vmctl import web.ova --bridge br0 --start\n   vmctl import ssh://root@old-server --name web",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "name", Usage: "call the guest `NAME`; one that vmctl exported becomes another, with a UUID and addresses of its own"},
+			&cli.StringFlag{Name: "checksum", Usage: "`SUM` of a file that is fetched, as sha256:... or sha512:...", DefaultText: "the one published beside it"},
 			&cli.BoolFlag{Name: "start", Usage: "start the guest, also if it was off", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "no-memory", Usage: "use the disks only: the guest is off, and boots", DisableDefaultText: true},
 			&cli.StringFlag{Name: "bridge", Usage: "have the network cards of a guest from elsewhere on this `BRIDGE` of the host; default: one called as there"},
@@ -56,12 +58,18 @@ func importGuest(c *cli.Context) error {
 	}
 	path, running := args[0], strings.HasPrefix(args[0], "ssh://")
 	switch {
-	case strings.Contains(path, "://") && !running:
+	case c.IsSet("checksum") && !images.IsURL(path):
+		return talk.Wrong(c, "--checksum is for a file that is fetched")
+	case strings.Contains(path, "://") && !running && !images.IsURL(path):
 		return talk.Wrong(c, "%s: download it first, and name the file", path)
 	case running && c.Bool("start"):
 		return talk.Wrong(c, "--start is not for a running machine: switch that off first, and then use `vmctl vm start`")
 	case !running && c.IsSet("disk"):
 		return talk.Wrong(c, "--disk is only for a running machine: ssh://root@HOST")
+	case images.IsURL(path):
+		if path, err = images.Fetch(c, api.ImageOptions{URL: path, Checksum: c.String("checksum")}); err != nil {
+			return err
+		}
 	case !running:
 		if path, err = filepath.Abs(path); err != nil {
 			return err

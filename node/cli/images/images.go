@@ -53,8 +53,8 @@ func list(c *cli.Context) error {
 	})
 }
 
-// isURL says whether an image has to be fetched.
-func isURL(image string) bool {
+// IsURL says whether an image has to be fetched.
+func IsURL(image string) bool {
 	return strings.HasPrefix(image, "https://") || strings.HasPrefix(image, "http://")
 }
 
@@ -67,10 +67,10 @@ func Resolve(c *cli.Context, spec []byte, checksum string) ([]byte, error) {
 	}
 	fetched := false
 	for _, image := range named(&document) {
-		if !isURL(image.Value) {
+		if !IsURL(image.Value) {
 			continue
 		}
-		path, err := fetch(c, api.ImageOptions{URL: image.Value, Checksum: checksum})
+		path, err := Fetch(c, api.ImageOptions{URL: image.Value, Checksum: checksum})
 		if err != nil {
 			return nil, err
 		}
@@ -105,7 +105,8 @@ func named(document *yaml.Node) (images []*yaml.Node) {
 	return images
 }
 
-func fetch(c *cli.Context, options api.ImageOptions) (path string, err error) {
+// Fetch has the node fetch a file, and says where it is.
+func Fetch(c *cli.Context, options api.ImageOptions) (path string, err error) {
 	live := talk.LiveOn(c.App.ErrWriter)
 	began, first := time.Now(), int64(-1)
 	work, err := talk.Client(c).FetchImage(c.Context, options, func(w api.ImageWork) error {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"strconv"
 	"strings"
 
 	"vmctl/node/api"
@@ -53,7 +54,7 @@ func addWord(item map[string]any, key, value string) error {
 	if value == "" {
 		return fmt.Errorf("%s has no value", key)
 	}
-	if key == "forward" {
+	if key == "forward" || key == "ip" {
 		list, _ := item[key].([]string)
 		item[key] = append(list, value)
 		return nil
@@ -71,7 +72,13 @@ func addWord(item map[string]any, key, value string) error {
 			return fmt.Errorf("%s takes a file of this host: download %s first", key, value)
 		}
 		item[key] = Here(value)
-	case "preallocate":
+	case "vlan", "slot":
+		n, err := strconv.Atoi(value)
+		if err != nil || n < 1 {
+			return fmt.Errorf("%s: use a number from 1", key)
+		}
+		item[key] = n
+	case "preallocate", "removable":
 		on, err := text.Switch(value)
 		if err != nil {
 			return fmt.Errorf("%s: %w", key, err)

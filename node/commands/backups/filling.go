@@ -165,7 +165,14 @@ func listen(path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	return net.Listen("unix", path)
+	listener, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(path, 0o666); err != nil { // QEMU is another user; the directory keeps the rest out
+		return nil, errors.Join(err, listener.Close())
+	}
+	return listener, nil
 }
 
 // latecomers are the disks that a guest waits for.

@@ -67,7 +67,7 @@ func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 	commands.Each(len(guests), func(i int) {
 		ctx, cancel := context.WithTimeout(ctx, bound)
 		defer cancel()
-		if used, err := guests[i].machine.Usage(ctx); err == nil {
+		if used, err := usage.Of(ctx, guests[i].machine.Machine); err == nil {
 			found[i] = taken(guests[i].Guest, used)
 			found[i].MemoryUsed = guests[i].machine.Inside.MemoryUsed()
 			if age := protect.RPO(guests[i].Now().Protector); age > 0 {

@@ -94,7 +94,7 @@ func (s *Snapshots) room(g *guest.Guest, one kept, force bool) error {
 // that of the snapshot, and how it is looked after stays.
 func restored(now, then vm.Spec) vm.Spec {
 	then.Name, then.Protection, then.Restart, then.Isolation = now.Name, now.Protection, now.Restart, now.Isolation
-	then.Recovery, then.Autostart, then.Standby = now.Recovery, now.Autostart, now.Standby
+	then.Recovery, then.Autostart, then.Standby, then.Limits = now.Recovery, now.Autostart, now.Standby, now.Limits
 	then.CDROMs = cdrom.Empty(then.CDROMs)
 	copy(then.CDROMs, now.CDROMs) // no snapshot has a CD
 	return then

@@ -21,6 +21,7 @@ func (s *site) newer(h *lab.Host) {
 	s.restart(h, func() {
 		own, err := os.ReadFile(h.OwnQEMU())
 		s.must(err)
+		h.NoJail = true
 		s.must(h.Install("qemu-system-x86_64", program.ReplaceAllLiteralString(string(own), "exec "+os.Getenv("VMCTL_NEWER_QEMU"))))
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/doctor"
 	"vmctl/node/e2e/lab"
+	"vmctl/vm/jail"
 )
 
 // steps of the guests' lives, each from where the one before ended.
@@ -33,6 +34,7 @@ var steps = []struct {
 	{"a reboot after a resume", (*pair).reboot},
 	{"a power cut without a standby", (*pair).cutWithoutStandby},
 	{"two CPUs, and checkpoints by comparing", (*pair).twoCPUs},
+	{"limits by cgroup v2, and a CPU that comes and goes", (*pair).limits},
 }
 
 // patience is for whatever the emulated host does: it is slow, and so may be its own.
@@ -332,4 +334,30 @@ func (p *pair) twoCPUs() {
 	p.covered()
 	p.cut("by its standby")
 	p.end()
+}
+
+func (p *pair) limits() {
+	ctx := p.Context()
+	p.owner.Groups = true
+	p.must(p.owner.KillAgent())
+	p.must(p.owner.StartAgent(ctx))
+	g, err := lab.NewShell(ctx, p.owner, "hog", lab.GuestAddr, guest, "--max-cpus", "2", "--memory-max", "300M")
+	p.must(err)
+	set := func(flags ...string) {
+		_, err := p.owner.CLI(ctx, append([]string{"vm", "set", "hog"}, flags...)...)
+		p.must(err)
+	}
+	set("--cpus", "2")
+	p.must(g.Says(ctx, "echo 1 >/sys/devices/system/cpu/cpu1/online; nproc", "2"))
+	set("--cpus", "1")
+	p.must(g.Says(ctx, "nproc; (while :; do :; done &)", "1"))
+	set("--cpu-limit", "0.3")
+	pid := p.owner.Process(ctx, g.UUID)
+	busy := lab.Busy(pid, 5*time.Second)
+	if p.Logf("it takes %.3f of 0.3 processors", busy); busy > 0.33 || busy < 0.1 {
+		p.Error("that is not its limit")
+	}
+	if !lab.Contains(fmt.Sprintf("/sys/fs/cgroup/vmctl-guest-%d/memory.max", pid), fmt.Sprint(300<<20)) || jail.Of(pid) == 0 {
+		p.Error("it has no limit of memory, or no jail")
+	}
 }

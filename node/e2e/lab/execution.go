@@ -105,5 +105,5 @@ func (h *Host) installQEMU() error {
 		return err
 	}
 	script := strings.NewReplacer("QEMU", qemu, "DIR", h.runs()).Replace(recorded)
-	return errors.Join(os.MkdirAll(filepath.Dir(h.OwnQEMU()), 0o700), os.WriteFile(h.OwnQEMU(), []byte(script), 0o700))
+	return errors.Join(os.MkdirAll(filepath.Dir(h.OwnQEMU()), 0o755), os.WriteFile(h.OwnQEMU(), []byte(script), 0o755), os.Chmod(h.runs(), 0o777))
 }

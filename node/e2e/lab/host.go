@@ -19,6 +19,9 @@ import (
 
 // Host is one machine of the lab: a network namespace, its processes and files.
 type Host struct {
+	Groups bool // its agent sees control groups, which `ip netns exec` hides
+	NoJail bool // its QEMU is a script that needs root
+
 	lab  *Lab
 	Name string
 	Addr string
@@ -82,11 +85,14 @@ func (h *Host) Launch() error {
 		}
 	}
 	agent := exec.Command("ip", args...)
+	if h.Groups {
+		agent = exec.Command("nsenter", append([]string{"--net=/run/netns/" + h.ns}, args[3:]...)...)
+	}
 	if err := h.installQEMU(); err != nil {
 		return err
 	}
 	path := h.bin() + ":" + filepath.Dir(h.OwnQEMU()) + ":" + os.Getenv("PATH")
-	agent.Env = append(os.Environ(), "PATH="+path)
+	agent.Env = append(os.Environ(), "PATH="+path, "VMCTL_JAIL_PATHS="+h.bin()+":"+h.runs(), fmt.Sprint("VMCTL_JAIL=", !h.NoJail))
 	return h.LaunchInstead(agent)
 }
 

@@ -5,9 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"syscall"
 	"time"
 	"unsafe"
+
+	"vmctl/vm/network"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -15,6 +18,7 @@ import (
 
 // socket hears what passes a tap, both ways, and sends to both sides of it.
 type socket struct {
+	vlan        int // that the tap gives to what the guest sends; 0: none
 	file        *os.File
 	raw         syscall.RawConn
 	fd          int
@@ -46,6 +50,7 @@ func listen(tap string, all bool) (*socket, error) {
 	err = errors.Join(err, s.choose(all),
 		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_AUXDATA, 1),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, queue),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, network.Ours),
 		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: network16(unix.ETH_P_ALL), Ifindex: s.tap}))
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("listen on tap %s: %w", tap, err), s.file.Close())
@@ -127,6 +132,10 @@ func (s *socket) send(f frame) error {
 	if !f.toGuest {
 		if to.Ifindex = s.bridge; s.bridge == 0 {
 			return nil
+		}
+		if s.vlan != 0 {
+			f.data = slices.Concat(f.data[:12], binary.BigEndian.AppendUint32(nil, typeVLAN<<16|uint32(s.vlan)), f.data[12:])
+			to.Protocol = network16(typeVLAN)
 		}
 	}
 	copy(to.Addr[:], f.data[:6])

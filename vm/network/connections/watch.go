@@ -12,7 +12,8 @@ import (
 
 // Config describes a guest that runs here.
 type Config struct {
-	Taps []string // of its cards, by their number; empty: that card has none
+	Taps  []string       // of its cards, by their number; empty: that card has none
+	VLANs map[string]int // by tap
 	// Resumed is set for a guest that was resumed from a checkpoint.
 	Resumed *Resumed
 	Log     *slog.Logger
@@ -60,7 +61,13 @@ type card struct {
 
 // New is a watch that hears nothing before Run.
 func New(config Config) *Watch {
-	w := &Watch{config: config, cards: make([]card, len(config.Taps)), open: listen}
+	w := &Watch{config: config, cards: make([]card, len(config.Taps)), open: func(tap string, all bool) (*socket, error) {
+		s, err := listen(tap, all)
+		if err == nil {
+			s.vlan = config.VLANs[tap]
+		}
+		return s, err
+	}}
 	for i, tap := range config.Taps {
 		w.cards[i].tap, w.cards[i].table = tap, newTable()
 	}

@@ -60,6 +60,7 @@ func Start(ctx context.Context, binary string, files lab.GuestFiles, flags ...st
 		return nil, err
 	}
 	script := fmt.Sprintf("case \"$*\" in *guest=%s,*) set -- \"$@\" -qmp unix:%s,server=on,wait=off ;; esac\nexec %s \"$@\"\n", lab.GuestName, monitor, qemu)
+	l.A.NoJail = true
 	if err := l.A.Install("qemu-system-x86_64", script); err != nil {
 		return nil, err
 	}

@@ -1,4 +1,4 @@
-package vm
+package life
 
 import (
 	"encoding/json"
@@ -25,7 +25,7 @@ type EventKind string
 
 // Values of EventKind.
 const (
-	// EventRunState: the state changed and stayed so for settle. The short
+	// EventRunState: the state changed and stayed so for Settle. The short
 	// pauses of checkpoints are not reported.
 	EventRunState EventKind = "run-state"
 	// EventShutdown: the guest is switching itself off; EventExited follows.
@@ -34,6 +34,8 @@ const (
 	EventReset EventKind = "reset"
 	// EventPanicked: the guest's kernel gave up. It stays, stopped.
 	EventPanicked EventKind = "guest-panicked"
+	// EventUnplugged: the guest has let go of a device.
+	EventUnplugged EventKind = "unplugged"
 	// EventExited: QEMU is gone. The last event.
 	EventExited EventKind = "exited"
 	// EventMonitorLost: QEMU runs on but cannot be spoken to. Close and adopt.
@@ -48,20 +50,20 @@ type Event struct {
 	Exit  Exit     // of EventExited
 }
 
-// settle is how long a change of state must last to be reported.
-const settle = 500 * time.Millisecond
+// Settle is how long a change of state must last to be reported.
+const Settle = 500 * time.Millisecond
 
-// tracker turns QEMU's events into a state and into events of the guest. It is
+// Tracker turns QEMU's events into a state and into events of the guest. It is
 // owned by one goroutine and knows no clock.
-type tracker struct {
-	state    RunState
-	reported RunState
-	ending   ending
-	ioError  bool
+type Tracker struct {
+	State    RunState
+	Reported RunState
+	Ending   Ending
+	IOError  bool
 }
 
-// apply takes one event of QEMU. kind is empty if nothing is to be told at once.
-func (t *tracker) apply(name string, data json.RawMessage) (kind EventKind) {
+// Apply takes one event of QEMU. kind is empty if nothing is to be told at once.
+func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 	var detail struct {
 		Guest  bool   `json:"guest"`
 		Reason string `json:"reason"`
@@ -71,44 +73,46 @@ func (t *tracker) apply(name string, data json.RawMessage) (kind EventKind) {
 	switch name {
 	case "STOP":
 		switch {
-		case t.ending.panicked:
-			t.state = StatePanicked
-		case t.ioError:
-			t.state = StateIOError
+		case t.Ending.Panicked:
+			t.State = StatePanicked
+		case t.IOError:
+			t.State = StateIOError
 		default:
-			t.state = StatePaused
+			t.State = StatePaused
 		}
 	case "RESUME", "WAKEUP":
-		t.state, t.ioError, t.ending.panicked = StateRunning, false, false
+		t.State, t.IOError, t.Ending.Panicked = StateRunning, false, false
+	case "DEVICE_DELETED":
+		return EventUnplugged
 	case "SUSPEND":
-		t.state = StateSuspended
+		t.State = StateSuspended
 	case "BLOCK_IO_ERROR":
-		t.ioError = t.ioError || detail.Action == "stop"
+		t.IOError = t.IOError || detail.Action == "stop"
 	case "GUEST_PANICKED":
 		if detail.Action == "run" {
 			return "" // crash kernel takes over
 		}
-		t.ending.panicked, t.state, t.reported = true, StatePanicked, StatePanicked
+		t.Ending.Panicked, t.State, t.Reported = true, StatePanicked, StatePanicked
 		return EventPanicked
 	case "RESET":
 		if detail.Guest || detail.Reason == "host-qmp-system-reset" {
-			t.ending.panicked = false
+			t.Ending.Panicked = false
 			return EventReset
 		}
 	case "SHUTDOWN":
-		t.ending.cause = detail.Reason
+		t.Ending.Cause = detail.Reason
 		if detail.Reason == "guest-shutdown" {
-			t.state, t.reported = StateShutdown, StateShutdown
+			t.State, t.Reported = StateShutdown, StateShutdown
 			return EventShutdown
 		}
 	}
 	return ""
 }
 
-// changed says whether the state is other than the one reported, and marks it
+// Changed says whether the state is other than the one reported, and marks it
 // as reported.
-func (t *tracker) changed() bool {
-	changed := t.state != t.reported
-	t.reported = t.state
+func (t *Tracker) Changed() bool {
+	changed := t.State != t.Reported
+	t.Reported = t.State
 	return changed
 }

@@ -1,4 +1,4 @@
-package vm
+package life
 
 import (
 	"fmt"
@@ -55,19 +55,19 @@ func (e Exit) String() string {
 	return text
 }
 
-// ending is what was seen of a guest's end before it was gone.
-type ending struct {
-	requested bool       // through this process
-	failed    ExitReason // for which this process has given it up
-	cause     string     // of QEMU's SHUTDOWN event
-	panicked  bool
+// Ending is what was seen of a guest's end before it was gone.
+type Ending struct {
+	Requested bool       // through this process
+	Failed    ExitReason // for which this process has given it up
+	Cause     string     // of QEMU's SHUTDOWN event
+	Panicked  bool
 }
 
-// exit puts what was seen together with what the guard recorded.
-func (e ending) exit(record *guard.ExitRecord) Exit {
+// Exit puts what was seen together with what the guard recorded.
+func (e Ending) Exit(record *guard.ExitRecord) Exit {
 	if record == nil {
 		exit := Exit{Reason: ExitLost, Code: -1}
-		if e.requested {
+		if e.Requested {
 			exit.Reason = ExitStopped
 		}
 		return exit
@@ -80,13 +80,13 @@ func (e ending) exit(record *guard.ExitRecord) Exit {
 		exit.Reason = ExitIsolated
 	case record.Reason == guard.ReasonFailed:
 		exit.Reason = ExitFailed
-	case e.failed != "" && !e.requested && record.Reason == guard.ReasonKilled:
-		exit.Reason = e.failed
-	case e.requested || record.Reason == guard.ReasonKilled, e.cause == "host-qmp-quit", e.cause == "host-ui":
+	case e.Failed != "" && !e.Requested && record.Reason == guard.ReasonKilled:
+		exit.Reason = e.Failed
+	case e.Requested || record.Reason == guard.ReasonKilled, e.Cause == "host-qmp-quit", e.Cause == "host-ui":
 		exit.Reason = ExitStopped
-	case record.Reason == guard.ReasonTerminated || e.cause == "host-signal":
+	case record.Reason == guard.ReasonTerminated || e.Cause == "host-signal":
 		exit.Reason = ExitSignaled
-	case e.panicked || e.cause == "guest-panic":
+	case e.Panicked || e.Cause == "guest-panic":
 		exit.Reason = ExitPanicked
 	case record.Signal != 0 || record.Code != 0:
 		exit.Reason = ExitCrashed
@@ -96,12 +96,14 @@ func (e ending) exit(record *guard.ExitRecord) Exit {
 	return exit
 }
 
-// exitOf is how the machine of a guard ended.
-func (e ending) exitOf(warden Guard) Exit {
+// ExitOf is how the machine of a guard ended.
+func (e Ending) ExitOf(warden interface {
+	Exit() (guard.ExitRecord, bool)
+}) Exit {
 	if record, known := warden.Exit(); known {
-		return e.exit(&record)
+		return e.Exit(&record)
 	}
-	return e.exit(nil)
+	return e.Exit(nil)
 }
 
 // namedForFirmware is what QEMU says of each file that only its firmware is to find.

@@ -1,0 +1,88 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+
+	"vmctl/vm"
+	"vmctl/vm/tune"
+)
+
+// Tuned is what was done in a guest.
+type Tuned struct {
+	Steps []tune.Step `json:"steps"`
+}
+
+// Fitter gives guests disks and cards, and takes them away; the guests may run.
+type Fitter interface {
+	AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (VM, error)
+	// RemoveDisk keeps the disk's file unless it is to erase it.
+	RemoveDisk(ctx context.Context, name, disk string, erase bool) (VM, error)
+	AddNIC(ctx context.Context, name string, n vm.NIC, force bool) (VM, error)
+	// RemoveNIC takes a MAC address, or a place in the spec.
+	RemoveNIC(ctx context.Context, name, nic string) (VM, error)
+	Tune(ctx context.Context, name string, dry bool) (Tuned, error)
+}
+
+func (b *Backend) hardwareRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("POST /v1/vms/{vm}/disks", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+		spec, err := readPart(r, "disks")
+		if err != nil {
+			return nil, err
+		}
+		return b.Fitter.AddDisk(r.Context(), r.PathValue("vm"), spec.Disks[0], forced(r))
+	})))
+	mux.HandleFunc("DELETE /v1/vms/{vm}/disks/{disk}", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+		return b.Fitter.RemoveDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), r.URL.Query().Get("delete") == "true")
+	})))
+	mux.HandleFunc("POST /v1/vms/{vm}/nics", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+		spec, err := readPart(r, "nics")
+		if err != nil {
+			return nil, err
+		}
+		return b.Fitter.AddNIC(r.Context(), r.PathValue("vm"), spec.NICs[0], forced(r))
+	})))
+	mux.HandleFunc("DELETE /v1/vms/{vm}/nics/{nic}", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+		return b.Fitter.RemoveNIC(r.Context(), r.PathValue("vm"), r.PathValue("nic"))
+	})))
+	mux.HandleFunc("POST /v1/vms/{vm}/tune", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+		return b.Fitter.Tune(r.Context(), r.PathValue("vm"), r.URL.Query().Get("dry_run") == "true")
+	})))
+}
+
+// readPart reads one item of a spec's list, by the parser of specs.
+func readPart(r *http.Request, list string) (vm.Spec, error) {
+	var item map[string]json.RawMessage
+	if err := readJSON(r, &item); err != nil {
+		return vm.Spec{}, err
+	}
+	whole, err := json.Marshal(map[string]any{list: []any{item}})
+	if err != nil || item == nil {
+		return vm.Spec{}, Errorf(Usage, "read the request: it is no JSON object")
+	}
+	return vm.ParseSpec(whole)
+}
+
+// Fitting is the client of a Fitter. A list is "disks" or "nics".
+type Fitting struct{ *Client }
+
+// Add adds to a list.
+func (c Fitting) Add(ctx context.Context, name, list string, item map[string]any) (out VM, err error) {
+	return out, c.callVM(ctx, http.MethodPost, "vms", name, "/"+list+c.query(nil), item, &out)
+}
+
+// Remove removes from a list.
+func (c Fitting) Remove(ctx context.Context, name, list, item string, erase bool) (out VM, err error) {
+	if item == "" || item == "." || item == ".." { // a step of the path
+		return out, Errorf(NotFound, "%s has no %q among its %s", name, item, list)
+	}
+	return out, c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("/%s/%s?delete=%t", list, url.PathEscape(item), erase), nil, &out)
+}
+
+// Tune tunes a guest through its agent.
+func (c Fitting) Tune(ctx context.Context, name string, dry bool) (out Tuned, err error) {
+	return out, c.callVM(ctx, http.MethodPost, "vms", name, fmt.Sprintf("/tune?dry_run=%t", dry), nil, &out)
+}

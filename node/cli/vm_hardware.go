@@ -1,0 +1,116 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/urfave/cli/v2"
+
+	"vmctl/node/api"
+	"vmctl/node/cli/item"
+	"vmctl/node/cli/talk"
+	"vmctl/vm"
+)
+
+func vmNICCommand() *cli.Command {
+	return talk.Group("nic", "add and remove network cards; the guest may be running",
+		addCommand("nic", "CARD", "bridge=br0,vlan=20"), removeCommand("nic", "MAC|NUMBER", "Cards are numbered as in the spec, from 0."))
+}
+
+const whileItRuns = "A protected guest has no complete replica until all of its data was compared again."
+
+func addCommand(kind, argument, example string) *cli.Command {
+	return &cli.Command{
+		Name: "add", Usage: "add a " + strings.ToLower(argument), ArgsUsage: "NAME " + argument,
+		Description: fmt.Sprintf("%s has the words of 'vmctl vm create --%s'.\n%s\n\nExample:\n   vmctl vm %[2]s add web %[4]s", argument, kind, whileItRuns, example),
+		Flags:       []cli.Flag{forceFlag("skip the checks of disk space and MAC addresses")},
+		Action: refit(argument, func(c *cli.Context, agent api.Fitting, name, text string) (api.VM, error) {
+			words, err := item.Parse(kind, text)
+			if err != nil {
+				return api.VM{}, err
+			}
+			return agent.Add(c.Context, name, kind+"s", words)
+		}),
+	}
+}
+
+func removeCommand(kind, argument, more string, flags ...cli.Flag) *cli.Command {
+	return &cli.Command{
+		Name: "rm", Usage: "remove one", ArgsUsage: "NAME " + argument, Flags: flags,
+		Description: more + "\nA running guest is asked to let go of it, if it was added later or is removable=true.\n" + whileItRuns,
+		Action: refit(argument, func(c *cli.Context, agent api.Fitting, name, which string) (api.VM, error) {
+			return agent.Remove(c.Context, name, kind+"s", which, c.Bool("delete"))
+		}),
+	}
+}
+
+func refit(argument string, do func(c *cli.Context, agent api.Fitting, name, what string) (api.VM, error)) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		args, err := talk.Arguments(c, "NAME", argument)
+		if err != nil {
+			return err
+		}
+		agent := talk.Client(c)
+		defer agent.Close()
+		agent.Force = c.Bool("force")
+		v, err := do(c, api.Fitting{Client: agent}, args[0], args[1])
+		if err != nil {
+			return err
+		}
+		spec, err := talk.SpecOf(v)
+		if err != nil {
+			return err
+		}
+		var has []string
+		for _, d := range spec.Disks {
+			has = append(has, "disk "+d.Name)
+		}
+		for _, n := range spec.NICs {
+			has = append(has, "card "+n.MAC)
+		}
+		talk.Warn(c, v)
+		return talk.Show(c, v, func(w *tabwriter.Writer) {
+			fmt.Fprintf(w, "%s has %s\n", v.Name, cmp.Or(strings.Join(has, ", "), "no disk and no card"))
+		})
+	}
+}
+
+// limitFlags say how far a guest can grow, and what it may take. 0 is none.
+func limitFlags(change bool) []cli.Flag {
+	none := talk.YesNo(change, "unchanged", "none")
+	return []cli.Flag{
+		&cli.BoolFlag{Name: "hotplug", Usage: "let disks and cards be added while it runs", DefaultText: talk.YesNo(change, "unchanged", "true")},
+		&cli.IntFlag{Name: "max-cpus", Usage: "let --cpus change while it runs, up to this `NUMBER`", DefaultText: none},
+		&cli.StringFlag{Name: "max-memory", Usage: "let --memory change while it runs, up to this `SIZE`", DefaultText: none},
+		&cli.Float64Flag{Name: "cpu-limit", Usage: "limit it to this `NUMBER` of the host's CPUs, such as 1.5; 0: no limit", DefaultText: none},
+		&cli.IntFlag{Name: "cpu-weight", Usage: "its `SHARE` of busy CPUs, 1 to 10000", DefaultText: talk.YesNo(change, "unchanged", "100")},
+		&cli.StringFlag{Name: "memory-max", Usage: "limit what it takes of the host's memory, with QEMU and caches, to `SIZE`", DefaultText: none},
+		&cli.StringFlag{Name: "io-read", Usage: "limit reading its disks to `SIZE` per second", DefaultText: none},
+		&cli.StringFlag{Name: "io-write", Usage: "limit writing its disks to `SIZE` per second", DefaultText: none},
+		&cli.StringFlag{Name: "net-rate", Usage: "limit each card, each way, to `SIZE` bytes per second", DefaultText: none},
+	}
+}
+
+func limitFields(c *cli.Context, fields map[string]any) error {
+	limits := map[string]any{}
+	for _, flag := range limitFlags(false) {
+		name := flag.Names()[0]
+		if !c.IsSet(name) {
+			continue
+		}
+		if size, ok := c.Value(name).(string); ok {
+			if _, err := vm.ParseSize(size); err != nil {
+				return talk.Wrong(c, "--%s: %v", name, err)
+			}
+		}
+		word := strings.NewReplacer("-limit", "", "-max", "", "-", "_").Replace(name)
+		if name == "hotplug" || strings.HasPrefix(name, "max-") {
+			fields[word] = c.Value(name)
+		} else {
+			limits[word], fields["limits"] = c.Value(name), limits
+		}
+	}
+	return nil
+}

@@ -1,0 +1,138 @@
+package hardware
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"vmctl/node/api"
+	"vmctl/node/commands"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+	"vmctl/vm/plug"
+)
+
+// Hardware implements api.Fitter.
+type Hardware struct{ Commands commands.Beside }
+
+// AddDisk implements api.Fitter.
+func (h *Hardware) AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (api.VM, error) {
+	return h.Commands.Refit(ctx, name, force, func(g *guest.Guest) (commands.Refit, error) {
+		spec := g.Spec()
+		for n := 0; d.Name == ""; n++ {
+			if free := fmt.Sprint("disk", n); diskNamed(spec, free) < 0 {
+				d.Name = free
+			}
+		}
+		if d.Path != "" && g.Now().Place.Replica {
+			return commands.Refit{}, api.Errorf(api.Conflict, "add a disk to %s: a guest that has come from the other node has only disks of its own", name).WithHint("Use image=%s, which copies it.", d.Path)
+		}
+		if spec.Plugs() && (d.Bus == vm.BusVirtio || d.Bus == "" && (spec.OS != vm.OSWindows || g.IsRunning())) {
+			d.Bus, d.Removable = vm.BusVirtio, true
+		}
+		return commands.Refit{Spec: plug.Disks(spec, -1, d), Around: func(spec vm.Spec, change func() error) ([]string, error) {
+			d := spec.Disks[len(spec.Disks)-1]
+			warnings, err := h.make(ctx, g, d, force)
+			if err != nil {
+				return nil, err
+			}
+			if err = change(); err != nil && d.Path == "" && diskNamed(g.Spec(), d.Name) < 0 {
+				err = errors.Join(err, disk.Discard(g.Disk(d).Path))
+			}
+			return warnings, err
+		}}, nil
+	})
+}
+
+// make makes the file of a new disk.
+func (h *Hardware) make(ctx context.Context, g *guest.Guest, d vm.Disk, force bool) (warnings []string, err error) {
+	c := h.Commands
+	d.Slot, d.Removable = 0, false
+	alone := vm.Spec{Name: g.Name(), Memory: 16 * vm.MiB, Disks: []vm.Disk{d}}.Defaults(c.Host)
+	if err := alone.Validate(c.Host); err != nil {
+		return nil, err
+	}
+	images, err := vm.FindImages(ctx, alone, c.Host)
+	if err != nil {
+		return nil, errors.Unwrap(err)
+	}
+	alone.Protection = g.Spec().Protection
+	if warnings, err = c.AdmitDisks(alone, images, force); err != nil {
+		return nil, err
+	}
+	if err := g.WritePlace(func(p *records.Place) { p.SetMoved(d.Name, vm.DiskFile{}) }); err != nil {
+		return nil, err
+	}
+	file, used := g.Disk(d), c.Guests.UsedDisks("")
+	if d.Path != "" {
+		if other, err := disk.Conflict(d.Path, used); err != nil || other != "" {
+			return nil, cmp.Or(err, error(api.Errorf(api.Conflict, "add a disk to %s: %s is a disk of a guest already", g.Name(), d.Path)))
+		}
+		return warnings, nil
+	}
+	if slices.Contains(used, file.Path) || slices.Contains(g.Now().Place.Unused, file.Path) {
+		return nil, api.Errorf(api.Conflict, "add a disk to %s: another of its disks has the file %s", g.Name(), file.Path).WithHint("Give it another name.")
+	}
+	if _, err := os.Lstat(file.Path); err == nil { // of an attempt that was cut off
+		kept, err := h.putAside(g, d, file)
+		if warnings = append(warnings, kept); err != nil {
+			return nil, err
+		}
+	}
+	source := images[d.Name]
+	return warnings, disk.Tool{Path: c.Host.QEMUImg}.Create(ctx, disk.Request{
+		Path: file.Path, Format: file.Format, Size: int64(d.Size), Preallocate: d.Preallocate, Image: source.Path, ImageFormat: source.Format,
+	})
+}
+
+// RemoveDisk implements api.Fitter.
+func (h *Hardware) RemoveDisk(ctx context.Context, name, which string, erase bool) (api.VM, error) {
+	return h.Commands.Refit(ctx, name, false, func(g *guest.Guest) (commands.Refit, error) {
+		spec := g.Spec()
+		i := diskNamed(spec, which)
+		if i < 0 || spec.Disks[i].OnBoard() {
+			return commands.Refit{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no such disk that could go", which, name).WithHint("See `vmctl vm show %s`.", name)
+		}
+		d := spec.Disks[i]
+		file := g.Disk(d)
+		return commands.Refit{Spec: plug.Disks(spec, i), Around: func(_ vm.Spec, change func() error) ([]string, error) {
+			if err := change(); err != nil {
+				return nil, err
+			}
+			if err := g.WritePlace(func(p *records.Place) { p.SetMoved(d.Name, vm.DiskFile{}) }); err != nil {
+				return nil, err
+			}
+			if erase && file.Path != d.Path {
+				h.Commands.Journal.Record(events.Info, "disk-removed", g.Name(), fmt.Sprintf("disk %s of %s is deleted", d.Name, g.Name()))
+				return nil, disk.Discard(file.Path)
+			}
+			kept, err := h.putAside(g, d, file)
+			return []string{kept}, err
+		}}, nil
+	})
+}
+
+// putAside keeps the file of a disk where nothing that happens to the guest touches it, and says so.
+func (h *Hardware) putAside(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text string, err error) {
+	path := file.Path
+	if dir := filepath.Join(h.Commands.StateDir, "removed"); filepath.Dir(path) == g.Layout.Disks() {
+		path = vm.NewDiskPath(dir, g.Name()+"-"+d.Name, file.Format)
+		if err := cmp.Or(os.MkdirAll(dir, 0o700), os.Rename(file.Path, path)); err != nil {
+			return "", fmt.Errorf("put %s aside: %w", file.Path, err)
+		}
+	}
+	text = fmt.Sprintf("what disk %s of %s had is in %s on node %s, until you delete that", d.Name, g.Name(), path, h.Commands.Node)
+	h.Commands.Journal.Record(events.Info, "disk-removed", g.Name(), text)
+	return text, nil
+}
+
+func diskNamed(spec vm.Spec, name string) int {
+	return slices.IndexFunc(spec.Disks, func(d vm.Disk) bool { return d.Name == name })
+}

@@ -1,0 +1,123 @@
+package cloud
+
+import (
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/e2e/lab"
+)
+
+// desk is a person at one host.
+type desk struct {
+	person
+	*lab.Lab
+}
+
+func newDesk(t *testing.T) desk {
+	d := desk{person: newPerson(t)}
+	var err error
+	d.Lab, err = lab.New(t.Context(), binary, t.Logf)
+	d.must(err)
+	t.Cleanup(func() { d.must(d.Close()) })
+	d.must(d.A.PowerOn(t.Context()))
+	return d
+}
+
+func (d desk) must(err error) {
+	if d.t.Helper(); err != nil {
+		d.t.Fatal(err)
+	}
+}
+
+func (d desk) sh(script string) string {
+	d.t.Helper()
+	cmd := exec.Command("bash", "-ec", script)
+	cmd.Dir = d.home
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		d.t.Fatalf("%v: %s", err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+func (d desk) vmctl(args ...string) string {
+	d.t.Helper()
+	return d.sh(fmt.Sprintf("ip netns exec %s %s --socket %s %s", d.A.Namespace(), binary, d.A.Socket(), strings.Join(args, " ")))
+}
+
+func (d desk) shows(guest, text string) {
+	d.t.Helper()
+	v, err := d.A.API().VM(d.t.Context(), guest)
+	d.must(err)
+	d.must(lab.Eventually(d.t.Context(), 10*time.Minute, func() error {
+		if !lab.Contains(d.A.StateDir()+"/guests/"+v.UUID+"/serial.log", text) {
+			return fmt.Errorf("%s does not say %q:\n%s", guest, text, d.A.Console(v.UUID))
+		}
+		return nil
+	}))
+}
+
+// TestPhysicalAndBack: a Debian that runs in a namespace becomes a guest, is tuned, and is written to a
+// disk, which boots with the same files. It knows its disk and its card by names that no guest has.
+func TestPhysicalAndBack(t *testing.T) {
+	d := newDesk(t)
+	const sum = "cd /srv && sha256sum * /usr/bin/s* | sha256sum"
+	old := d.sh("qemu-img convert " + image + " old.raw; losetup --find --show old.raw")
+	t.Cleanup(func() { d.sh("partx -d " + old + "; losetup -d " + old) })
+	d.sh("partx -a " + old + "; mkdir root; mount " + old + "p2 root")
+	t.Cleanup(func() { d.sh("umount root") })
+	want := d.sh(`cd root; mkdir -p root/.ssh run/sshd; cp ../key.pub root/.ssh/authorized_keys; touch etc/cloud/cloud-init.disabled
+		ssh-keygen -q -t ed25519 -N '' -f etc/ssh/ssh_host_ed25519_key; head -c 9M /dev/urandom >srv/data
+		echo '/dev/sda2 / ext4 defaults 0 0' >etc/fstab; printf '0 0 0\n0\nLOCAL\n' >etc/adjtime
+		printf '[Match]\nName=ens160\n[Network]\nAddress=` + lab.GuestAddr + `/24\n' >etc/systemd/network/lan.network
+		chroot . sh -c '` + sum + `'`)
+	server := exec.Command("ip", "netns", "exec", d.B.Namespace(), "sh", "-ec", "for d in dev proc sys; do mount --bind /$d root/$d; done; exec chroot root /usr/sbin/sshd -D -o UsePAM=no")
+	server.Dir = d.home
+	d.must(d.B.Plug(t.Context()))
+	d.must(server.Start())
+	t.Cleanup(func() { _ = server.Process.Kill(); _ = server.Wait() })
+	d.must(d.A.Install("ssh", fmt.Sprintf(`exec /usr/bin/ssh -i %s -o UserKnownHostsFile=%[1]s.known -o StrictHostKeyChecking=accept-new "$@"`, d.key())))
+	d.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
+		return d.A.Vmctl(t.Context(), "import", "ssh://root@"+d.B.Addr, "--disk", old, "--dry-run")
+	}))
+	t.Log(d.vmctl("import ssh://root@"+d.B.Addr, "--disk", old, "--name old --memory 384M --cpus 1"))
+	const card = "--nic bridge=br0,mac=52:54:00:00:00:07"
+	d.vmctl("vm set old", card)
+	d.vmctl("vm start old")
+	d.shows("old", "login:")
+	t.Log(d.vmctl("vm tune old"))
+	d.vmctl("vm stop old --timeout 5m")
+
+	target := d.sh("truncate -s 2G new.raw; losetup --find --show new.raw")
+	t.Cleanup(func() { d.sh("losetup -d " + target) })
+	d.vmctl("export old --force --to-disk", target)
+	d.vmctl("vm rm old")
+	d.vmctl("vm create new --memory 384M --start --disk format=raw,path=new.raw", card)
+	d.shows("new", "login:")
+	var said string
+	d.must(lab.Eventually(t.Context(), 3*time.Minute, func() (err error) {
+		said, err = d.ssh(d.A, "root@new", sum+"; ls /sys/class/net; cut -c-5 /etc/fstab; tail -1 /etc/adjtime")
+		return err
+	}))
+	if want += "\nens160\nlo\nUUID=\nUTC"; said != want {
+		t.Errorf("it has\n%s\nand not\n%s", said, want)
+	}
+	if again := d.vmctl("vm tune root@new --restart -i", d.key()); strings.Count(again, " fine ") != 6 {
+		t.Errorf("tuned again, by ssh:\n%s", again)
+	}
+}
+
+// TestInstaller: Debian's starts from a CD while the disk is empty, and reaches the network by an Intel card.
+func TestInstaller(t *testing.T) {
+	d := newDesk(t)
+	d.sh(`mkdir cd; cp /usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64/{linux,initrd.gz} /usr/lib/ISOLINUX/isolinux.bin /usr/lib/syslinux/modules/bios/ldlinux.c32 cd
+		echo 'default linux initrd=initrd.gz console=ttyS0 quiet locale=C keymap=us netcfg/disable_autoconfig=true netcfg/confirm_static=true' \
+			'netcfg/get_ipaddress=` + lab.GuestAddr + `/24 netcfg/get_netmask=255.255.255.0 netcfg/get_gateway=none netcfg/get_nameservers= country=US' >cd/isolinux.cfg
+		xorriso -as mkisofs -b isolinux.bin -no-emul-boot -boot-load-size 4 -boot-info-table -o debian.iso cd`)
+	d.vmctl("vm create new --memory 1G --disk 4G,bus=sata --nic bridge=br0,model=e1000e --cdrom debian.iso --start")
+	d.shows("new", "Hostname:")
+	d.sh("ip netns exec " + d.SwitchNS() + " busybox ping -c1 -W20 " + lab.GuestAddr)
+}

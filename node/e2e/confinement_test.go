@@ -1,0 +1,128 @@
+package e2e
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/e2e/lab"
+)
+
+// TestCardsSpeakInTheirOwnName: between guests of two hosts passes what their cards' rules allow.
+func TestCardsSpeakInTheirOwnName(t *testing.T) {
+	s := shell{strangers: newPairOfStrangers(t)}
+	cards := []string{"--nic", "bridge=br0,ip=10.77.0.60/30", "--nic", "bridge=br0,vlan=20", "--nic", "network=back"}
+	one, two := s.guest(s.lab.A, "one", "10.77.0.61", cards...), s.guest(s.lab.B, "two", "10.77.0.62", cards...)
+	for i, g := range []*lab.Shell{one, two} {
+		s.must(g.Says(t.Context(), fmt.Sprintf("for n in 1 2; do ip link set eth$n up; ip addr add 10.$n.0.%d/24 dev eth$n; done", i+1), ""))
+	}
+	hears := func(want bool, card, from, to string) {
+		t.Helper()
+		ask := fmt.Sprintf("arping -q -c1 -w1 -I %s -s %s %s; echo $?", card, from, to)
+		if want {
+			s.must(one.Says(t.Context(), ask+"; ping -c1 -W2 -s 4000 -I "+from+" "+to+" >/dev/null; echo $?", "0 0"))
+		} else if said, err := one.Run(t.Context(), ask); said != "1" {
+			t.Errorf("%s: %q, %v", ask, said, err)
+		}
+	}
+	hears(true, "eth0", "10.77.0.61", lab.SwitchAddr)
+	hears(true, "eth1", "10.1.0.1", "10.1.0.2")
+	hears(true, "eth2", "10.2.0.1", "10.2.0.2")
+	hears(false, "eth1", "10.77.0.61", lab.SwitchAddr)
+	hears(false, "eth2", "10.77.0.61", s.lab.A.Addr)
+	s.must(one.Says(t.Context(), "ip addr add 10.77.0.70/24 dev eth0", ""))
+	hears(false, "eth0", "10.77.0.70", lab.SwitchAddr)
+	s.vmctl("vm", "set", "one", "--nic", "bridge=br0", "--nic", "bridge=br0,vlan=21", "--nic", "network=back")
+	hears(true, "eth0", "10.77.0.70", lab.SwitchAddr)
+	hears(false, "eth1", "10.1.0.1", "10.1.0.2")
+	s.must(one.Says(t.Context(), "ip link set eth0 address 52:54:00:00:00:99", ""))
+	hears(false, "eth0", "10.77.0.61", lab.SwitchAddr)
+	s.vmctl("vm", "set", "one", "--nic", "bridge=br0,filter=off", "--nic", "bridge=br0,vlan=20", "--nic", "network=back")
+	hears(true, "eth0", "10.77.0.61", lab.SwitchAddr)
+	s.vmctl("migrate", "one")
+	one.Host = s.lab.B
+	hears(true, "eth1", "10.1.0.1", "10.1.0.2")
+	hears(true, "eth2", "10.2.0.1", "10.2.0.2")
+}
+
+var quietMachine = flag.Bool("limits.quiet", false, "nothing else runs: a hog has to get nine tenths of its limits")
+
+// TestHog: a guest takes no more than its limits, which are set while it runs, and its neighbour has none.
+func TestHog(t *testing.T) {
+	s := shell{strangers: strangersWithoutPower(t)}
+	s.host.Groups = true
+	s.must(s.host.PowerOn(t.Context()))
+	hog := s.guest(s.host, "hog", "10.77.0.61", "--disk", "64M", "--nic", "bridge=br0")
+	victim := s.guest(s.host, "victim", "10.77.0.62", "--disk", "64M")
+	holds := func(what string, got, limit float64) {
+		t.Helper()
+		if t.Logf("%s: %.2f of %.2f", what, got, limit); got > 1.1*limit || got <= 0 || *quietMachine && got < 0.9*limit {
+			t.Errorf("%s is not within a tenth of its limit", what)
+		}
+	}
+	rate := func(g *lab.Shell, megabytes float64, command string) float64 {
+		t.Helper()
+		began := time.Now()
+		s.must(g.Says(t.Context(), command+" 2>/dev/null; echo $?", "0"))
+		return megabytes / time.Since(began).Seconds()
+	}
+	const write = "dd if=/dev/zero of=/dev/vda bs=64k count=128 oflag=direct"
+	s.vmctl("vm", "set", "hog", "--io-write", "2M", "--io-read", "4M", "--net-rate", "1M")
+	holds("writing, MiB/s", rate(hog, 8, write), 2)
+	holds("reading, MiB/s", rate(hog, 16, "dd of=/dev/null if=/dev/vda bs=64k count=256 iflag=direct"), 4)
+	for i, way := range []string{"sending", "receiving"} {
+		s.must(hog.Says(t.Context(), fmt.Sprintf("(nc -l -p 900%d -e sh -c '%s' &)", i, []string{"dd if=/dev/zero bs=64k count=64 2>&-", "cat >/dev/null"}[i]), ""))
+		var conn net.Conn
+		s.must(lab.Eventually(t.Context(), time.Minute, func() error {
+			return lab.InNamespace(s.lab.SwitchNS(), func() (err error) { conn, err = net.Dial("tcp", fmt.Sprint("10.77.0.61:900", i)); return err })
+		}))
+		began := time.Now()
+		sent, err := conn.Write(make([]byte, i*4<<20))
+		s.must(errors.Join(err, conn.(*net.TCPConn).CloseWrite()))
+		got, err := io.Copy(io.Discard, conn)
+		s.must(errors.Join(err, conn.Close()))
+		holds(way+", MiB/s", float64(sent+int(got))/(1<<20)/time.Since(began).Seconds(), 1)
+	}
+	s.must(hog.Says(t.Context(), "(while :; do :; done &)", ""))
+	s.vmctl("vm", "set", "hog", "--cpu-limit", "0.25", "--memory-max", "520M", "--net-rate", "0")
+	holds("processors", lab.Busy(s.host.Process(t.Context(), hog.UUID), 3*time.Second), 0.25)
+	if free := rate(victim, 8, write); *quietMachine && free < 8 {
+		t.Errorf("its neighbour writes %.1f MiB/s", free)
+	}
+	s.refuses("would be killed", "vm", "set", "hog", "--memory-max", "128M")
+	s.vmctl("vm", "kill", "hog")
+}
+
+// TestQEMUTakenOver: a program in QEMU's place has its guest's disk, and nothing else of the host's.
+func TestQEMUTakenOver(t *testing.T) {
+	s := shell{strangers: strangersWithoutPower(t)}
+	h := s.host
+	s.sh("chmod 666 disk.raw; chmod 755 . ..; qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 own; chmod 600 base own")
+	s.must(h.Install("qemu-system-x86_64", fmt.Sprintf(`case "$*" in *guest=taken,*)
+		try() { ! (eval "$2") >/dev/null 2>&1 || echo -n " $1"; }
+		cd %[1]s/r/g/*; echo -n reaches
+		try its-disk ': <>%[2]s/own'
+		try its-base ': <%[2]s/base'
+		try writing-its-base ': <>%[2]s/base'
+		try root '[ $UID = 0 ]'
+		try a-lent-disk ': <%[2]s/disk.raw'
+		try a-disk ': <%[3]s/guests/*/disks/disk1.raw'
+		try the-store ': <%[3]s/vmctl.db'
+		try the-socket '[ -e %[4]s ]'
+		try its-guard 'kill -0 $PPID || rm -f guard.json || [ -w guard.sock ]'
+		try links 'ln -s qmp.sock link'
+		try processes '[ -e /proc/self ]'
+		try the-network ': >/dev/udp/%[5]s/9'
+		echo .; exit 1; esac; exec %[6]s "$@"`, h.Dir(), s.dir, h.StateDir(), h.Socket(), h.Addr, h.OwnQEMU())))
+	s.must(h.PowerOn(t.Context()))
+	s.vmctl("vm", "create", "other", "--memory", "32M", "--disk", "format=raw,path="+s.dir+"/disk.raw", "--disk", "1M", "--start")
+	s.refuses("reaches its-disk its-base.", "vm", "create", "taken", "--memory", "32M", "--disk", "format=qcow2,path="+s.dir+"/own", "--start")
+	if events := s.vmctl("events"); strings.Contains(events, "not-jailed") {
+		t.Error(events)
+	}
+}

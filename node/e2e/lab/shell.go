@@ -1,0 +1,87 @@
+package lab
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Shell is a test guest that does only what is typed on its serial line.
+type Shell struct {
+	Host       *Host // on which it runs
+	Name, UUID string
+}
+
+// NewShell makes and starts one that has the cards of its flags, the first with this address.
+func NewShell(ctx context.Context, h *Host, name, address string, files GuestFiles, flags ...string) (*Shell, error) {
+	line := strings.Replace(KernelLine(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
+	args := []string{"vm", "create", name, "--memory", "128M", "--kernel", files.Kernel, "--initrd", files.Initrd, "--append", line, "--start"}
+	if _, err := h.CLI(ctx, append(args, flags...)...); err != nil {
+		return nil, err
+	}
+	v, err := h.API().VM(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	s := &Shell{h, name, v.UUID}
+	_, err = s.between(ctx, "", "ready> ")
+	return s, err
+}
+
+func (s *Shell) between(ctx context.Context, first, last string) (said string, err error) {
+	err = Eventually(ctx, 2*time.Minute, func() error {
+		log := Since(filepath.Join(s.Host.StateDir(), "guests", s.UUID, "serial.log"), 0)
+		_, rest, _ := strings.Cut(string(log), first)
+		var ended bool
+		if said, _, ended = strings.Cut(rest, last); !ended {
+			return fmt.Errorf("%s does not answer:\n%s", s.Name, LastLines(log, 15))
+		}
+		return nil
+	})
+	return strings.Join(strings.Fields(said), " "), err
+}
+
+// Run types a command, and gives the words that it wrote.
+func (s *Shell) Run(ctx context.Context, command string) (string, error) {
+	var line io.ReadWriteCloser
+	if err := Eventually(ctx, 10*time.Second, func() (err error) { line, err = s.Host.API().Console(ctx, s.Name); return err }); err != nil {
+		return "", err
+	}
+	drained := make(chan struct{})
+	go func() { defer close(drained); _, _ = io.Copy(io.Discard, line) }()
+	defer func() { line.Close(); <-drained }()
+	mark := rand.Text()[:6]
+	if _, err := fmt.Fprintf(line, "echo %s''[; %s; echo %[1]s'']\r", mark, command); err != nil {
+		return "", err
+	}
+	return s.between(ctx, mark+"[", mark+"]")
+}
+
+// Says types a command until it writes these words.
+func (s *Shell) Says(ctx context.Context, command, want string) error {
+	return Eventually(ctx, time.Minute, func() error {
+		said, err := s.Run(ctx, command)
+		if err == nil && said != want {
+			err = fmt.Errorf("%s in %s: %q, not %q", command, s.Name, said, want)
+		}
+		return err
+	})
+}
+
+// Busy is how many processors a process takes over a time.
+func Busy(pid int, span time.Duration) float64 {
+	taken := func() int64 {
+		var t unix.Timespec
+		_ = unix.ClockGettime(int32(^pid<<3|2), &t) // its own clock; one that is gone takes nothing
+		return t.Nano()
+	}
+	began, before := time.Now(), taken()
+	time.Sleep(span)
+	return float64(taken()-before) / float64(time.Since(began))
+}

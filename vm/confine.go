@@ -1,0 +1,62 @@
+package vm
+
+import (
+	"cmp"
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"vmctl/vm/disk"
+	"vmctl/vm/forward"
+	"vmctl/vm/jail"
+)
+
+// jailOf is what the QEMU of a start may reach; nil: anything.
+func jailOf(ctx context.Context, p Platform, r Request) (*jail.Jail, error) {
+	if !p.Jail {
+		return nil, nil
+	}
+	s, l := r.Spec, r.Layout
+	j := &jail.Jail{User: jail.User(s.UUID), Sockets: l.Runtime, Shown: slices.Clone(p.JailPaths), Devices: []string{"/dev/net/tun"}, Faults: r.Options.Ahead}
+	if program, err := filepath.EvalSymlinks(r.Host.QEMU); err == nil {
+		j.Shown = append(j.Shown, jail.Installation(program)...)
+	}
+	if s.Accel == AccelKVM {
+		j.Devices = append(j.Devices, "/dev/kvm")
+	}
+	log, err := os.OpenFile(l.SerialLog(), os.O_CREATE|os.O_WRONLY, 0o600)
+	if err = cmp.Or(err, log.Close()); err == nil && s.HasTPM() {
+		err = os.MkdirAll(string(l.TPM()), 0o700)
+	}
+	for _, path := range append([]string{l.RAM(), l.SerialLog(), l.Seed(), l.Kernel(), l.Initrd(), string(l.TPM())}, r.Options.CDs...) {
+		if _, err := os.Stat(path); err == nil {
+			j.Own = append(j.Own, path)
+		}
+	}
+	for _, d := range s.Disks {
+		if file := l.Disk(d, r.Options.Replica); file.Path != d.Path {
+			j.Own = append(j.Own, file.Path)
+		} else {
+			j.Lend(d.Path, disk.Tool{Path: r.Host.QEMUImg}.Bases(ctx, d.Path, d.Format, r.UsedDisks))
+		}
+	}
+	for _, n := range s.NICs {
+		j.Network = j.Network || n.Type == NICUser
+		for _, text := range n.Forward {
+			port, _ := forward.Parse(text)
+			j.LowPorts = j.LowPorts || port.Host.Port() < 1024
+		}
+	}
+	return j, err
+}
+
+// confined is the monitor of a QEMU that may be in a jail.
+type confined struct {
+	Monitor
+	door *jail.Door
+}
+
+func (c confined) Execute(ctx context.Context, command string, args, reply any) error {
+	return c.door.Execute(ctx, c.Monitor, command, args, reply)
+}

@@ -1,0 +1,97 @@
+package network
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// A private network is a bridge on which the host neither speaks nor hears, with a trunk that leads
+// to the same one on the other host.
+const privatePrefix, trunkPrefix = "vmn-", "vmt-"
+
+var privateForm = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,10}$`)
+
+// making is held while such a bridge is made or removed.
+var making sync.Mutex
+
+// Private is the bridge of a network between guests alone.
+func Private(name string) string { return privatePrefix + name }
+
+func isPrivate(bridge string) bool { return strings.HasPrefix(bridge, privatePrefix) }
+
+// CheckPrivate says what is wrong with the network of a card, which may have none.
+func CheckPrivate(name, bridge string) error {
+	switch {
+	case name == "" && isPrivate(bridge):
+		return fmt.Errorf("bridge %s: say network=%s", bridge, strings.TrimPrefix(bridge, privatePrefix))
+	case name != "" && !privateForm.MatchString(name):
+		return fmt.Errorf("network %q: use 1 to 11 of a-z, 0-9 and '-'", name)
+	case name != "" && bridge != Private(name):
+		return errors.New("give a bridge or a network, not both")
+	}
+	return nil
+}
+
+func makePrivate(name string) (netlink.Link, error) {
+	making.Lock()
+	defer making.Unlock()
+	err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}, MulticastSnooping: new(false)})
+	if err != nil && !errors.Is(err, unix.EEXIST) {
+		return nil, fmt.Errorf("make bridge %s: %w", name, err)
+	}
+	link, err := netlink.LinkByName(name)
+	if err != nil || link.Attrs().RawFlags&unix.IFF_UP != 0 {
+		return link, err
+	}
+	if err := errors.Join(hang(link, netlink.HANDLE_MIN_INGRESS, verdict(drop)), hang(link, netlink.HANDLE_MIN_EGRESS, verdict(drop))); err != nil {
+		return nil, fmt.Errorf("keep the host off bridge %s: %w", name, err)
+	}
+	return link, netlink.LinkSetUp(link)
+}
+
+// hush keeps the host from speaking IPv6 on a port.
+func hush(port string) {
+	_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+port+"/disable_ipv6", []byte("1"), 0) // it may have none
+}
+
+// Trunk is a port of a private network, until it is closed. Each Read and Write is a frame.
+func Trunk(name string) (*os.File, error) {
+	bridge, err := makePrivate(Private(name))
+	if err != nil {
+		return nil, err
+	}
+	tap := &netlink.Tuntap{
+		LinkAttrs: netlink.LinkAttrs{Name: trunkPrefix + name}, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1,
+	}
+	if err := netlink.LinkAdd(tap); err != nil {
+		return nil, fmt.Errorf("make tap %s: %w", tap.Name, err)
+	}
+	hush(tap.Name)
+	if err := errors.Join(enslave(tap, bridge), netlink.LinkSetUp(tap)); err != nil {
+		return nil, errors.Join(fmt.Errorf("attach tap %s: %w", tap.Name, err), tap.Fds[0].Close())
+	}
+	return tap.Fds[0], nil
+}
+
+// RemovePrivate removes a private network's bridge, unless something is on it.
+func RemovePrivate(name string) error {
+	making.Lock()
+	defer making.Unlock()
+	bridge, err := netlink.LinkByName(Private(name))
+	if missing(err) {
+		return nil
+	}
+	links, failed := whole(netlink.LinkList)
+	if err := errors.Join(err, failed); err != nil || slices.ContainsFunc(links, func(l netlink.Link) bool { return l.Attrs().MasterIndex == bridge.Attrs().Index }) {
+		return err
+	}
+	return netlink.LinkDel(bridge)
+}

@@ -1,0 +1,134 @@
+package network
+
+import (
+	"encoding/binary"
+	"fmt"
+	"net"
+	"net/netip"
+
+	"github.com/cilium/ebpf/asm"
+	"golang.org/x/sys/unix"
+)
+
+// What becomes of a frame. One that passes goes on to the next program.
+const pass, drop = -1, 2
+
+// Places in what the kernel says of a frame, which has its outer tag apart.
+const atMark, atTagged, atTag = 8, 20, 24
+
+// Places in a frame.
+const (
+	atSource, atType          = 6, 12
+	atSenderMAC, atSenderIP   = 22, 28 // of ARP
+	atProtocol, atIP4, atPort = 23, 26, 36
+	atIP6                     = 22
+)
+
+// program is put together line by line. R6 is the frame.
+type program struct{ code asm.Instructions }
+
+func newProgram() *program { return &program{asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1)}} }
+
+func verdict(what int32) asm.Instructions {
+	return asm.Instructions{asm.Mov.Imm(asm.R0, what), asm.Return()}
+}
+
+func (p *program) add(lines ...asm.Instruction) { p.code = append(p.code, lines...) }
+
+func (p *program) label(name string) { p.add(asm.Mov.Imm(asm.R0, 0).WithSymbol(name)) }
+
+// read has R0 be four bytes of the frame, which is dropped if it is shorter.
+func (p *program) read(at int) {
+	p.add(asm.Mov.Reg(asm.R1, asm.R6), asm.Mov.Imm(asm.R2, int32(at)), asm.Mov.Reg(asm.R3, asm.RFP), asm.Add.Imm(asm.R3, -4), asm.Mov.Imm(asm.R4, 4),
+		asm.FnSkbLoadBytes.Call(), asm.JNE.Imm(asm.R0, 0, "drop"), asm.LoadMem(asm.R0, asm.RFP, -4, asm.Word), asm.HostTo(asm.BE, asm.R0, asm.Word))
+}
+
+// want goes on at a label unless the frame has the first bits of these bytes.
+func (p *program) want(at int, bytes []byte, bits int, otherwise string) {
+	bytes = append(bytes[:len(bytes):len(bytes)], 0, 0, 0)
+	for i := 0; i == 0 || i*8 < bits; i += 4 {
+		mask := ^(^uint32(0) >> min(32, bits-i*8))
+		p.read(at + i)
+		p.add(asm.And.Imm32(asm.R0, int32(mask)), asm.JNE.Imm32(asm.R0, int32(binary.BigEndian.Uint32(bytes[i:])&mask), otherwise))
+	}
+}
+
+func (p *program) wantNumber(at int, n uint16, otherwise string) {
+	p.want(at, binary.BigEndian.AppendUint16(nil, n), 16, otherwise)
+}
+
+// allow takes the frame if it has one of the addresses of so many bits.
+func (p *program) allow(at, bits int, sources []netip.Prefix, more ...string) {
+	for _, text := range more {
+		sources = append(sources[:len(sources):len(sources)], netip.MustParsePrefix(text))
+	}
+	for _, s := range sources {
+		if next := fmt.Sprint("line", len(p.code)); s.Addr().BitLen() == bits {
+			p.want(at, s.Addr().AsSlice(), s.Bits(), next)
+			p.add(asm.Ja.Label("good"))
+			p.label(next)
+		}
+	}
+}
+
+func (p *program) end() asm.Instructions {
+	p.label("pass")
+	p.add(verdict(pass)...)
+	p.label("drop")
+	return append(p.code, verdict(drop)...)
+}
+
+func (r Rules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.Instructions {
+	if !r.filters() && r.VLAN == 0 {
+		return verdict(pass)
+	}
+	p := newProgram()
+	if r.VLAN != 0 { // a second tag would lead into another VLAN
+		p.add(asm.LoadMem(asm.R0, asm.R6, atTagged, asm.Word), asm.JNE.Imm(asm.R0, 0, "drop"))
+	}
+	if r.filters() {
+		p.want(atSource, mac, 48, "drop")
+		p.wantNumber(atType, unix.ETH_P_ARP, "ip")
+		p.want(atSenderMAC, mac, 48, "drop")
+		if len(sources) > 0 {
+			p.allow(atSenderIP, 32, sources, "0.0.0.0/32")
+			p.add(asm.Ja.Label("drop"))
+		}
+		p.label("ip")
+	}
+	if len(sources) > 0 {
+		p.wantNumber(atType, unix.ETH_P_IP, "ip6")
+		p.allow(atIP4, 32, sources)
+		p.want(atProtocol, []byte{unix.IPPROTO_UDP}, 8, "drop") // DHCP, by who has no address yet
+		p.wantNumber(atPort, 67, "drop")
+		p.allow(atIP4, 32, nil, "0.0.0.0/32")
+		p.label("ip6")
+		p.wantNumber(atType, unix.ETH_P_IPV6, "other")
+		p.allow(atIP6, 128, sources, "fe80::/10", "::/128")
+		p.label("other")
+		p.wantNumber(atType, unix.ETH_P_RARP, "drop") // QEMU says where the guest is
+	}
+	p.label("good")
+	if r.VLAN != 0 {
+		p.add(asm.Mov.Reg(asm.R1, asm.R6), asm.Mov.Imm(asm.R2, unix.ETH_P_8021Q), asm.HostTo(asm.BE, asm.R2, asm.Half), asm.Mov.Imm(asm.R3, int32(r.VLAN)),
+			asm.FnSkbVlanPush.Call(), asm.JNE.Imm(asm.R0, 0, "drop"))
+	}
+	return p.end()
+}
+
+func (r Rules) toGuest() asm.Instructions {
+	if r.VLAN == 0 {
+		return verdict(pass)
+	}
+	p := newProgram()
+	p.add(asm.LoadMem(asm.R0, asm.R6, atMark, asm.Word), asm.JEq.Imm(asm.R0, Ours, "pass"),
+		asm.LoadMem(asm.R0, asm.R6, atTagged, asm.Word), asm.JEq.Imm(asm.R0, 0, "drop"),
+		asm.LoadMem(asm.R0, asm.R6, atTag, asm.Word), asm.And.Imm(asm.R0, 0xfff), asm.JNE.Imm(asm.R0, int32(r.VLAN), "drop"),
+		asm.Mov.Reg(asm.R1, asm.R6), asm.FnSkbVlanPop.Call(), asm.JNE.Imm(asm.R0, 0, "drop"))
+	return p.end()
+}
+
+// detour sends every frame out of another link.
+func detour(link int) asm.Instructions {
+	return asm.Instructions{asm.Mov.Imm(asm.R1, int32(link)), asm.Mov.Imm(asm.R2, 0), asm.FnRedirect.Call(), asm.Return()}
+}

@@ -1,0 +1,58 @@
+package network
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// queueOf is the link on which what a tap receives waits: only what is sent can.
+func queueOf(tap string) string { return "vmq" + strings.TrimPrefix(tap, prefix) }
+
+// SetRate bounds the bytes a second that pass a tap, each way; 0: no bound.
+func SetRate(tap string, rate int64) error {
+	if err := setRate(tap, rate); err != nil {
+		return fmt.Errorf("limit the rate of tap %s: %w", tap, err)
+	}
+	return nil
+}
+
+func setRate(tap string, rate int64) error {
+	link, err := netlink.LinkByName(tap)
+	if err != nil {
+		return err
+	}
+	queue, err := netlink.LinkByName(queueOf(tap))
+	switch {
+	case missing(err) && rate == 0:
+		return nil
+	case missing(err):
+		queue = &netlink.Ifb{LinkAttrs: netlink.LinkAttrs{Name: queueOf(tap), MTU: link.Attrs().MTU, TxQLen: 32}}
+		err = netlink.LinkAdd(queue)
+	}
+	if err != nil {
+		return err
+	}
+	if rate == 0 {
+		if err = netlink.QdiscDel(bucket(link, 1)); errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
+			err = nil
+		}
+		return errors.Join(err, hangAt(link, netlink.HANDLE_MIN_INGRESS, 2, verdict(pass)), netlink.LinkDel(queue))
+	}
+	if err := errors.Join(netlink.QdiscReplace(bucket(link, rate)), netlink.QdiscReplace(bucket(queue, rate)), netlink.LinkSetUp(queue)); err != nil {
+		return err
+	}
+	return hangAt(link, netlink.HANDLE_MIN_INGRESS, 2, detour(queue.Attrs().Index))
+}
+
+// bucket lets 20 ms of the rate pass at once, and 100 ms wait.
+func bucket(link netlink.Link, rate int64) *netlink.Tbf {
+	burst := max(rate/50, 16<<10)
+	return &netlink.Tbf{
+		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(1, 0), Parent: netlink.HANDLE_ROOT},
+		Rate:       uint64(rate), Buffer: netlink.Xmittime(uint64(rate), uint32(burst)), Limit: uint32(max(rate/10, 128<<10)),
+	}
+}

@@ -1,0 +1,132 @@
+package plug
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"vmctl/vm"
+	"vmctl/vm/network"
+)
+
+// Equip gives a new guest what it has unless its user says otherwise: room for devices, and cards
+// that speak only in their own name.
+func Equip(s vm.Spec) vm.Spec {
+	s.Hotplug = cmp.Or(s.Hotplug, new(true))
+	s.NICs = slices.Clone(s.NICs)
+	for i, n := range s.NICs {
+		s.NICs[i] = Filtered(n)
+	}
+	return s
+}
+
+// Filtered is Equip of a card.
+func Filtered(n vm.NIC) vm.NIC {
+	if n.Bridge+n.Network != "" && n.Filter == "" && network.CanFilter() {
+		n.Filter = network.FilterMAC
+	}
+	return n
+}
+
+// Inherit has cards that replace others keep their place, and their filter unless they say otherwise.
+func Inherit(from, to vm.Spec) vm.Spec {
+	if reflect.DeepEqual(from.NICs, to.NICs) {
+		return to
+	}
+	to.NICs = slices.Clone(to.NICs)
+	for i := range to.NICs {
+		switch n := &to.NICs[i]; {
+		case n.Bridge+n.Network == "":
+		case i < len(from.NICs) && from.NICs[i].Type == vm.NICBridge:
+			was := from.NICs[i]
+			if n.Filter, n.Removable = cmp.Or(n.Filter, was.Filter), n.Removable || was.Removable && to.Plugs(); len(to.NICs) <= len(from.NICs) {
+				n.Slot = cmp.Or(n.Slot, was.Slot)
+			}
+		case to.Plugs():
+			*n = Filtered(*n)
+		}
+	}
+	return to
+}
+
+// SameFiles says whether two specs have the same disks, on whatever bus, and the same kernel.
+func SameFiles(a, b vm.Spec) bool {
+	return a.Kernel == b.Kernel && a.Initrd == b.Initrd && slices.EqualFunc(a.Disks, b.Disks, func(a, b vm.Disk) bool {
+		if !a.OnBoard() && !b.OnBoard() {
+			a.Bus, a.Removable = b.Bus, b.Removable
+		}
+		return a == b
+	})
+}
+
+// edit removes the i-th of a list, if there is one, and adds more. The others keep their slots.
+func edit[T any](list []T, slot func(*T) *int, i int, more ...T) (edited []T) {
+	var taken []int
+	for at, one := range slices.Concat(list, more) {
+		n := slot(&one)
+		switch {
+		case at == i:
+			continue
+		case at < len(list):
+			*n = cmp.Or(*n, at+1)
+		case *n == 0:
+			for *n = 1; slices.Contains(taken, *n); {
+				*n++
+			}
+		}
+		if taken = append(taken, *n); *n == len(edited)+1 {
+			*n = 0
+		}
+		edited = append(edited, one)
+	}
+	return edited
+}
+
+// Disks is the spec without its i-th disk, unless that is -1, and with more.
+func Disks(s vm.Spec, i int, more ...vm.Disk) vm.Spec {
+	if i >= 0 {
+		s.Boot = slices.DeleteFunc(slices.Clone(s.Boot), func(name string) bool { return name == s.Disks[i].Name })
+	}
+	s.Disks = edit(s.Disks, func(d *vm.Disk) *int { return &d.Slot }, i, more...)
+	return s
+}
+
+// NICs is the same for cards.
+func NICs(s vm.Spec, i int, more ...vm.NIC) vm.Spec {
+	s.NICs = edit(s.NICs, func(n *vm.NIC) *int { return &n.Slot }, i, more...)
+	return s
+}
+
+// NeedsRestart says why a running machine cannot become another one; empty: it can.
+func NeedsRestart(from, to vm.Spec) string {
+	const again = "while it is stopped"
+	switch {
+	case from.CPUs != to.CPUs && from.MaxCPUs == 0:
+		return "without --max-cpus the number of its CPUs can change only " + again
+	case from.CPUs > to.CPUs && from.Accel != vm.AccelKVM:
+		return "QEMU crashes when it loses an emulated CPU, so their number can fall only " + again
+	case from.Memory != to.Memory && from.MaxMemory == 0:
+		return "without --max-memory its memory can change only " + again
+	case !from.Plugs() && (len(from.Disks) != len(to.Disks) || len(from.NICs) != len(to.NICs)):
+		return "without --hotplug its disks and cards can change only " + again
+	}
+	had, wanted := devicesOf(from, vm.Layout{}, false), devicesOf(to, vm.Layout{}, false)
+	for _, d := range slices.Concat(had, wanted) {
+		a, b := find(had, d.id), find(wanted, d.id)
+		switch {
+		case (a == nil || b == nil) && !d.removable:
+			return fmt.Sprintf("%s is not removable (that takes removable=true, and bus virtio or a bridge), and can come or go only %s", d.name, again)
+		case a != nil && b != nil && !reflect.DeepEqual([]any{a.words, a.backends, a.nic.Bridge}, []any{b.words, b.backends, b.nic.Bridge}):
+			return fmt.Sprintf("%s can change in this way only %s", d.name, again)
+		}
+	}
+	if len(to.Disks) < len(from.Disks) {
+		to.Boot = from.Boot
+	}
+	to.CPUs, to.Memory, to.Disks, to.NICs = from.CPUs, from.Memory, from.Disks, from.NICs
+	if !slices.Equal(vm.Cmdline(from, vm.Layout{}, vm.Host{}, vm.Options{}), vm.Cmdline(to, vm.Layout{}, vm.Host{}, vm.Options{})) {
+		return "this part of its hardware can change only " + again
+	}
+	return ""
+}

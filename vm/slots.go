@@ -1,0 +1,80 @@
+package vm
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// DiskNumber is what the i-th disk's place on its bus and its names in QEMU come of. It stays when
+// others come and go. NICNumber is the same of a card.
+func (s Spec) DiskNumber(i int) int { return either(s.Disks[i].Slot, i+1) - 1 }
+
+// NICNumber: see DiskNumber.
+func (s Spec) NICNumber(i int) int { return either(s.NICs[i].Slot, i+1) - 1 }
+
+func (s Spec) diskNumbers() (numbers []int) {
+	for i := range s.Disks {
+		numbers = append(numbers, s.DiskNumber(i))
+	}
+	return numbers
+}
+
+// RAM is the memory of the machine. What of it is beyond Memory, a balloon takes from the guest.
+func (s Spec) RAM() Size { return max(s.Memory, s.MaxMemory) }
+
+// Plugs says whether disks and cards can come while the guest runs.
+func (s Spec) Plugs() bool { return yes(s.Hotplug) }
+
+// plugged is a device that may be behind the bridge: the root bus of a q35 has no hotplug.
+func plugged(driver, id string, slot int, removable bool) string {
+	if removable {
+		return fmt.Sprintf("%s,id=%s,bus=plugs,addr=0x%x", driver, id, slot)
+	}
+	return device(driver, id, slot)
+}
+
+func smpArgument(s Spec) string {
+	if s.MaxCPUs == 0 {
+		return fmt.Sprintf("cpus=%d,sockets=1,cores=%d,threads=1", s.CPUs, s.CPUs)
+	}
+	return fmt.Sprintf("cpus=1,maxcpus=%d,sockets=1,cores=%d,threads=1", s.MaxCPUs, s.MaxCPUs)
+}
+
+func slotArguments(s Spec) (line []string) {
+	if s.Plugs() {
+		line = append(line, "-device", device("pci-bridge", "plugs", slotPlugs)+",chassis_nr=1,shpc=off")
+	}
+	if s.MaxMemory != 0 {
+		line = append(line, "-device", device("virtio-balloon-pci", "balloon0", slotBalloon))
+	}
+	model, _, _ := strings.Cut(s.CPU, ",")
+	for i := 1; i < min(s.CPUs, s.MaxCPUs); i++ {
+		line = append(line, "-device", fmt.Sprintf("%s-x86_64-cpu,id=cpu%d,socket-id=0,core-id=%d,thread-id=0", model, i, i))
+	}
+	return line
+}
+
+func (s Spec) checkSlots(f *findings, h Host) {
+	if s.MaxCPUs != 0 && (s.MaxCPUs < s.CPUs || s.MaxCPUs > maxCPUs) {
+		f.add("max_cpus %d: use %d, which is cpus, to %d", s.MaxCPUs, s.CPUs, maxCPUs)
+	}
+	if s.MaxMemory != 0 && (s.MaxMemory < s.Memory || s.MaxMemory%MiB != 0 || h.Memory > 0 && s.MaxMemory > h.Memory) {
+		f.add("max_memory %v: use a multiple of 1M from %v, which is memory, to what this host has", s.MaxMemory, s.Memory)
+	}
+	var taken []int
+	check := func(what string, first, number, most int, refused bool) {
+		if number < 0 || number >= most || slices.Contains(taken, first+number) {
+			f.add("%s: slot %d: use one of 1 to %d that no other has", what, number+1, most)
+		}
+		if taken = append(taken, first+number); refused {
+			f.add("%s: removable needs hotplug, and bus virtio or a bridge", what)
+		}
+	}
+	for i, d := range s.Disks[:min(len(s.Disks), maxDisks)] {
+		check(fmt.Sprintf("disk %q", d.Name), slotDisk, s.DiskNumber(i), maxDisks, d.Removable && (!s.Plugs() || either(d.Bus, BusVirtio) != BusVirtio))
+	}
+	for i, n := range s.NICs[:min(len(s.NICs), maxNICs)] {
+		check(fmt.Sprintf("nic %d", i), slotNIC, s.NICNumber(i), maxNICs, n.Removable && (!s.Plugs() || n.Type != NICBridge))
+	}
+}

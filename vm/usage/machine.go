@@ -1,0 +1,21 @@
+package usage
+
+import (
+	"context"
+	"fmt"
+
+	"vmctl/vm"
+)
+
+// Of is what the guest has taken since it was started on this host.
+func Of(ctx context.Context, m *vm.Machine) (Guest, error) {
+	spec := m.Spec()
+	var taps, disks []string
+	for i := range spec.NICs {
+		taps = append(taps, spec.TapName(i))
+	}
+	for i := range spec.Disks {
+		disks = append(disks, fmt.Sprintf("vd%d", spec.DiskNumber(i)))
+	}
+	return System{}.Guest(ctx, m.Monitor(), m.Guard().PID(), taps, disks)
+}
