@@ -16,6 +16,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/commands"
 	"vmctl/node/commands/backups"
+	"vmctl/node/commands/balancing"
 	"vmctl/node/commands/snapshots"
 	"vmctl/node/events"
 	"vmctl/node/guest"
@@ -31,6 +32,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/node/watchdog"
+	"vmctl/node/web"
 	"vmctl/snapshot"
 	"vmctl/store"
 	"vmctl/vm"
@@ -74,6 +76,8 @@ type Node struct {
 	kept      standby.KeptPolicy
 	snapshots *snapshot.Local
 
+	console     *web.Server
+	balancing   *balancing.Balancing
 	networks    *networks.Networks
 	history     *history.Keeper
 	snapshotter *snapshots.Snapshots
@@ -224,9 +228,9 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	defer n.tasks.Wait()
 	defer cancel()
 	n.runTasks(ctx, peers)
-	web := &http.Server{Handler: n.backend().Handler(), ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
+	server := &http.Server{Handler: n.backend().Handler(), ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
 	served := make(chan error, 1)
-	go func() { served <- web.Serve(api) }()
+	go func() { served <- server.Serve(api) }()
 	n.journal.Record(events.Info, "agent-started", "", fmt.Sprintf("agent %s started, QEMU %s, %s", n.config.Version, n.qemu, n.accelerator().Accel))
 	n.alarms.Set(alarmConfiguration, "", n.config.Mistake != "", n.config.Mistake)
 	n.guests.Settle(asked, adoptBound)
@@ -240,13 +244,13 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	case <-n.left:
 		word = "the agent stops, because this node was shut down"
 		n.stopService()
-		endCalls(web)
+		endCalls(server)
 	case err = <-n.core.Fatal():
 	case err = <-served:
 		served <- nil
 	}
 	cancel()
-	_ = web.Close()
+	_ = server.Close()
 	<-served
 	n.journal.Record(events.Info, "agent-stopping", "", word)
 	return err
@@ -283,6 +287,9 @@ func (n *Node) runTasks(ctx context.Context, peers net.Listener) {
 	n.tasks.Go(func() { n.backups.KeepFilling(ctx) })
 	n.tasks.Go(func() { n.commands.KeepVerified(ctx) })
 	n.tasks.Go(func() { n.networks.Run(ctx) })
+	n.tasks.Go(func() { n.console.Run(ctx) })
+	n.tasks.Go(func() { n.balancing.Run(ctx) })
+	n.tasks.Go(func() { n.balancing.KeepServices(ctx) })
 	n.tasks.Go(func() { watchLoad(ctx, n) })
 	if n.config.Listen != "" {
 		n.tasks.Go(func() { n.servePeer(ctx, peers) })

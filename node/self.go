@@ -11,6 +11,7 @@ import (
 	"vmctl/node/commands/hardware"
 	"vmctl/node/commands/images"
 	"vmctl/node/commands/measures"
+	"vmctl/node/commands/outlook"
 	"vmctl/node/pair"
 	"vmctl/node/records"
 	"vmctl/node/standby"
@@ -25,6 +26,7 @@ func (n *Node) backend() *api.Backend {
 		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &commands.DiskMover{Commands: n.commands}, Holder: &commands.Holder{Commands: n.commands},
 		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: measuresOf(n), Historian: n.history,
+		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: outlook.Outlook{Commands: n.commands},
 		Fitter:   &hardware.Hardware{Commands: commands.Beside{Commands: n.commands}},
 		Images:   &images.Images{Library: &library.Library{Dir: filepath.Join(n.config.StateDir, "images")}},
 		Exporter: &exports.Exports{Commands: commands.Beside{Commands: n.commands}, Snapshots: n.snapshotter},

@@ -1,26 +1,34 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/commands"
 	"vmctl/node/commands/backups"
+	"vmctl/node/commands/balancing"
 	"vmctl/node/commands/making"
 	"vmctl/node/commands/snapshots"
+	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/metrics/history"
 	"vmctl/node/networks"
 	"vmctl/node/pair"
 	"vmctl/node/protect"
+	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/standby"
 	"vmctl/node/state"
 	"vmctl/node/watchdog"
+	"vmctl/node/web"
+	"vmctl/node/web/access"
 	"vmctl/snapshot"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/snapshot/replica"
@@ -112,5 +120,16 @@ func (n *Node) wireUsers() {
 		}
 		return specs
 	}}
+	n.console = consoleOf(n)
+	n.balancing = &balancing.Balancing{Commands: n.commands, Agent: api.NewClient(n.Socket()), Alarms: n.alarms, Thresholds: n.config.Thresholds.Balance()}
 	n.history = &history.Keeper{Path: filepath.Join(n.config.StateDir, "history.db"), Source: measuresOf(n), Log: n.log}
+}
+
+func consoleOf(n *Node) *web.Server {
+	record := func(kind, text string) { n.journal.Record(events.Info, kind, "", text) }
+	host, _, _ := net.SplitHostPort(cmp.Or(n.config.Advertise, n.config.Listen))
+	return &web.Server{
+		Keys: access.New(n.db, n.exchange.Soon, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
+		Socket: n.Socket(), Dir: n.config.StateDir, Host: host, Record: record, Alarm: func(on bool, text string) { n.alarms.Set("console", "", on, text) }, Log: n.log,
+	}
 }

@@ -38,6 +38,9 @@ func ChangeSpec(s Spec, change []byte) (Spec, error) {
 		if _, ok := fields["boot"]; ok {
 			s.Boot = nil
 		}
+		if has(fields["recovery"], "apart_from") {
+			s.Recovery.ApartFrom = nil
+		}
 		if has(fields["recovery"], "after") {
 			s.Recovery.After = nil
 		}

@@ -24,6 +24,9 @@ type Recovery struct {
 	SettleSeconds float64 `yaml:"settle_seconds,omitempty" json:"settle_seconds,omitempty" msgpack:"settle_seconds,omitempty"`
 	// Home is the node that the guest was made on or last placed on by its user.
 	Home string `yaml:"home,omitempty" json:"home,omitempty" msgpack:"home,omitempty"`
+	// Balancing moves no guest that is Pinned, and none to a host with one that it is ApartFrom.
+	Pinned    bool     `yaml:"pinned,omitempty" json:"pinned,omitempty" msgpack:"pinned,omitempty"`
+	ApartFrom []string `yaml:"apart_from,omitempty" json:"apart_from,omitempty" msgpack:"apart_from,omitempty"`
 }
 
 // Values of Recovery.Action.
@@ -69,6 +72,9 @@ const (
 
 func (s Spec) checkRecovery(f *findings) {
 	r := s.Recovery
+	if len(r.ApartFrom) > maxAfter || slices.ContainsFunc(r.ApartFrom, func(name string) bool { return CheckName(name) != nil || name == s.Name }) {
+		f.add("recovery apart_from: use up to %d names of other guests", maxAfter)
+	}
 	switch r.Action {
 	case RecoverResume, RecoverRestart, RecoverLeave:
 	default:

@@ -216,7 +216,7 @@ type BackupKeeper interface {
 	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, tell func(BackupWork)) (BackupWork, error)
 }
 
-func (b *Backend) backupRoutes(mux *http.ServeMux) {
+func (b *Backend) backupRoutes(mux *routes) {
 	b.replicaRoutes(mux)
 	mux.HandleFunc("GET /v1/backup/places", reply(b, func(r *http.Request) (any, error) { return b.Backups.Places(r.Context()) }))
 	mux.HandleFunc("POST /v1/backup/places", reply(b, func(r *http.Request) (any, error) {

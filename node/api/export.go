@@ -86,7 +86,7 @@ type Exporter interface {
 	ImportGuest(ctx context.Context, options ImportOptions, tell func(ExportWork)) (ExportWork, error)
 }
 
-func (b *Backend) exportRoutes(mux *http.ServeMux) {
+func (b *Backend) exportRoutes(mux *routes) {
 	mux.HandleFunc("POST /v1/vms/{vm}/export", func(w http.ResponseWriter, r *http.Request) { // not at its owner: the file is to be here
 		var options ExportOptions
 		if err := readJSON(r, &options); err != nil {

@@ -27,7 +27,7 @@ type Fitter interface {
 	Tune(ctx context.Context, name string, dry bool) (Tuned, error)
 }
 
-func (b *Backend) hardwareRoutes(mux *http.ServeMux) {
+func (b *Backend) hardwareRoutes(mux *routes) {
 	mux.HandleFunc("POST /v1/vms/{vm}/disks", b.atOwner(reply(b, func(r *http.Request) (any, error) {
 		spec, err := readPart(r, "disks")
 		if err != nil {

@@ -38,7 +38,7 @@ type ImageKeeper interface {
 	RemoveImage(ctx context.Context, name string) error
 }
 
-func (b *Backend) imageRoutes(mux *http.ServeMux) {
+func (b *Backend) imageRoutes(mux *routes) {
 	mux.HandleFunc("GET /v1/images", reply(b, func(r *http.Request) (any, error) { return b.Images.ListImages(r.Context()) }))
 	mux.HandleFunc("DELETE /v1/images", reply(b, func(r *http.Request) (any, error) {
 		return nil, b.Images.RemoveImage(r.Context(), r.URL.Query().Get("name"))

@@ -23,6 +23,9 @@ type HostLoad struct {
 	Disk     float64 `json:"disk"`   // part of the file system with the guests' disks
 	Received float64 `json:"received_bytes"`
 	Sent     float64 `json:"sent_bytes"`
+	// For thresholds; no history has them.
+	Errors            float64  `json:"-"` // of its cards, a minute
+	Pressure, Celsius *float64 `json:"-"`
 }
 
 // GuestLoad is what a guest takes, a second.
@@ -40,6 +43,9 @@ type GuestLoad struct {
 	MemoryUsed *float64 `json:"memory_used,omitempty"`
 	// CheckpointAge is how old the newest checkpoint on the other node was.
 	CheckpointAge *float64 `json:"checkpoint_age_seconds,omitempty"`
+	// For thresholds; no history has them.
+	CPUs    int           `json:"-"`
+	Latency time.Duration `json:"-"` // of a request to its slowest disk
 }
 
 // Add adds what a node has taken between two looks. A guest that was not there at both, or
@@ -50,7 +56,7 @@ func (l *Load) Add(before, after NodeUsage) {
 		return
 	}
 	h := after.Host
-	host := HostLoad{Name: after.Node, CPU: (h.BusySeconds - before.Host.BusySeconds) / seconds / float64(max(h.CPUs, 1))}
+	host := HostLoad{Name: after.Node, Pressure: h.MemoryPressure, Celsius: h.Celsius, CPU: (h.BusySeconds - before.Host.BusySeconds) / seconds / float64(max(h.CPUs, 1))}
 	if h.MemoryBytes > 0 {
 		host.Memory = 1 - float64(h.AvailableBytes)/float64(h.MemoryBytes)
 	}
@@ -60,6 +66,7 @@ func (l *Load) Add(before, after NodeUsage) {
 	for _, now := range h.Cards {
 		if i := slices.IndexFunc(before.Host.Cards, func(c CardUsage) bool { return c.Name == now.Name }); i >= 0 {
 			host.Received += max(0, float64(now.ReceivedBytes-before.Host.Cards[i].ReceivedBytes)) / seconds
+			host.Errors += max(0, float64(now.Errors-before.Host.Cards[i].Errors)) / seconds * 60
 			host.Sent += max(0, float64(now.SentBytes-before.Host.Cards[i].SentBytes)) / seconds
 		}
 	}
@@ -74,9 +81,22 @@ func (l *Load) Add(before, after NodeUsage) {
 			VM: now.VM, Node: after.Node, CPU: (is.CPU - then.CPU) / seconds, Memory: is.Memory,
 			Read: (is.Read - then.Read) / seconds, Written: (is.Written - then.Written) / seconds,
 			Received: (is.Received - then.Received) / seconds, Sent: (is.Sent - then.Sent) / seconds,
-			MemoryUsed: now.MemoryUsed, CheckpointAge: now.CheckpointAge,
+			MemoryUsed: now.MemoryUsed, CheckpointAge: now.CheckpointAge, CPUs: now.CPUs, Latency: latency(before.Guests[i].Disks, now.Disks),
 		})
 	}
+}
+
+// latency is the mean time that the slowest of the disks has taken for a request.
+func latency(before, after []DiskUsage) (worst time.Duration) {
+	for _, d := range after {
+		for _, was := range before {
+			if requests := d.Reads + d.Writes + d.Flushes - was.Reads - was.Writes - was.Flushes; was.Name == d.Name && requests > 0 {
+				seconds := d.ReadSeconds + d.WriteSeconds + d.FlushSeconds - was.ReadSeconds - was.WriteSeconds - was.FlushSeconds
+				worst = max(worst, time.Duration(seconds/float64(requests)*float64(time.Second)))
+			}
+		}
+	}
+	return worst
 }
 
 // sum is what a guest has taken with all its disks and cards.
@@ -116,7 +136,7 @@ type Historian interface {
 	History(ctx context.Context, since time.Time, points int) (LoadHistory, error)
 }
 
-func (b *Backend) historyRoutes(mux *http.ServeMux) {
+func (b *Backend) historyRoutes(mux *routes) {
 	mux.HandleFunc("GET /v1/usage/history", reply(b, func(r *http.Request) (any, error) {
 		query := r.URL.Query()
 		since, points := time.Now().Add(-24*time.Hour), DefaultLoadPoints

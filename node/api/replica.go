@@ -47,7 +47,7 @@ func (c BackupClient) KeepReplica(ctx context.Context, vm string, options Replic
 	return last, err
 }
 
-func (b *Backend) replicaRoutes(mux *http.ServeMux) {
+func (b *Backend) replicaRoutes(mux *routes) {
 	mux.HandleFunc("POST /v1/backup/replicas/{vm}", func(w http.ResponseWriter, r *http.Request) {
 		var options ReplicaOptions
 		if err := readJSON(r, &options); err != nil {

@@ -47,11 +47,38 @@ type Backend struct {
 	Historian   Historian
 	Images      ImageKeeper
 	Fitter      Fitter
+	Balancer    Balancer
+	Forecaster  Forecaster
+	Gatekeeper  Gatekeeper
 }
 
 // Handler serves the API.
 func (b *Backend) Handler() http.Handler {
-	mux := http.NewServeMux()
+	mux := b.routes()
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		b.fail(w, r, Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
+	})
+	return b.contained(mux)
+}
+
+// Patterns are those of all calls.
+func (b *Backend) Patterns() []string { return b.routes().patterns }
+
+// routes know what they serve.
+type routes struct {
+	http.ServeMux
+	patterns []string
+}
+
+func (r *routes) HandleFunc(pattern string, serve http.HandlerFunc) {
+	r.patterns = append(r.patterns, pattern)
+	r.Handle(pattern, serve)
+}
+
+func (b *Backend) routes() *routes {
+	mux := new(routes)
+	b.balanceRoutes(mux)
+	b.consoleRoutes(mux)
 	b.nodeRoutes(mux)
 	b.machineRoutes(mux)
 	b.hardwareRoutes(mux)
@@ -73,10 +100,7 @@ func (b *Backend) Handler() http.Handler {
 	if b.Images != nil {
 		b.imageRoutes(mux)
 	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		b.fail(w, r, Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
-	})
-	return b.contained(mux)
+	return mux
 }
 
 // contained makes a panic in one call a failure of that call only.
@@ -97,7 +121,7 @@ func (b *Backend) contained(next http.Handler) http.Handler {
 	})
 }
 
-func (b *Backend) nodeRoutes(mux *http.ServeMux) {
+func (b *Backend) nodeRoutes(mux *routes) {
 	mux.HandleFunc("GET /v1/status", reply(b, func(r *http.Request) (any, error) { return b.Observer.Status(r.Context()) }))
 	mux.HandleFunc("GET /v1/ha", reply(b, func(r *http.Request) (any, error) { return b.Observer.HA(r.Context()) }))
 	mux.HandleFunc("GET /v1/ha/{vm}", reply(b, func(r *http.Request) (any, error) {
@@ -165,7 +189,7 @@ func (b *Backend) nodeRoutes(mux *http.ServeMux) {
 	mux.HandleFunc("DELETE /v1/witness", reply(b, func(r *http.Request) (any, error) { return nil, b.Witnesses.RemoveWitness(r.Context()) }))
 }
 
-func (b *Backend) machineRoutes(mux *http.ServeMux) {
+func (b *Backend) machineRoutes(mux *routes) {
 	mux.HandleFunc("GET /v1/vms", reply(b, func(r *http.Request) (any, error) { return b.Machines.List(r.Context()) }))
 	mux.HandleFunc("POST /v1/vms", reply(b, func(r *http.Request) (any, error) {
 		body, err := readBody(r)
@@ -248,6 +272,17 @@ func reply(b *Backend, serve func(*http.Request) (any, error)) http.HandlerFunc 
 			b.Log.Debug("reply not delivered", "path", r.URL.Path, "error", err)
 		}
 	}
+}
+
+// take is reply to a request with a body.
+func take[T any](b *Backend, serve func(*http.Request, T) (any, error)) http.HandlerFunc {
+	return reply(b, func(r *http.Request) (any, error) {
+		var in T
+		if err := readJSON(r, &in); err != nil {
+			return nil, err
+		}
+		return serve(r, in)
+	})
 }
 
 func (b *Backend) fail(w http.ResponseWriter, r *http.Request, err error) {

@@ -117,7 +117,7 @@ type Snapshotter interface {
 	VerifySnapshots(ctx context.Context, vm, name string, tell func(SnapshotWork)) (SnapshotWork, error)
 }
 
-func (b *Backend) snapshotRoutes(mux *http.ServeMux) {
+func (b *Backend) snapshotRoutes(mux *routes) {
 	mux.HandleFunc("GET /v1/snapshots", reply(b, func(r *http.Request) (any, error) { return b.Snapshotter.Snapshots(r.Context(), "") }))
 	mux.HandleFunc("GET /v1/vms/{vm}/snapshots", b.atOwner(reply(b, func(r *http.Request) (any, error) {
 		return b.Snapshotter.Snapshots(r.Context(), r.PathValue("vm"))

@@ -35,6 +35,9 @@ type GuestUsage struct {
 	UUID          string      `json:"uuid"`
 	CPUSeconds    float64     `json:"cpu_seconds"` // of its QEMU, with all that it does for it
 	ResidentBytes int64       `json:"resident_bytes"`
+	DiskBytes     int64       `json:"disk_bytes"` // that its disks take on the host
+	CPUs          int         `json:"cpus"`
+	Busy          bool        `json:"busy,omitempty"` // a snapshot is made or restored, or a disk moved
 	Disks         []DiskUsage `json:"disks"`
 	Cards         []CardUsage `json:"cards"`
 	// MemoryUsed is the part of its memory that the guest cannot have any more, as the agent
@@ -76,7 +79,7 @@ type Measurer interface {
 	PeerUsage(ctx context.Context) (NodeUsage, error)
 }
 
-func (b *Backend) usageRoutes(mux *http.ServeMux) {
+func (b *Backend) usageRoutes(mux *routes) {
 	mux.HandleFunc("GET /v1/usage", reply(b, func(r *http.Request) (any, error) {
 		if r.URL.Query().Get("peer") == "true" {
 			return b.Measurer.PeerUsage(r.Context())

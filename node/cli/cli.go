@@ -10,6 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/cli/backups"
+	"vmctl/node/cli/balance"
+	"vmctl/node/cli/console"
 	"vmctl/node/cli/exports"
 	"vmctl/node/cli/images"
 	"vmctl/node/cli/order"
@@ -61,7 +63,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		Before: checkOutput,
 		Commands: []*cli.Command{
 			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshots.Command(), backups.Command(), exports.Export(), exports.Import(), images.Command(), migrateCommand(), haCommand(), ftCommand(),
-			eventsCommand(), statusCommand(), top.Command(), doctorCommand(), guardCommand(), porterCommand(), exports.Sender(), watchdogCommand(),
+			eventsCommand(), statusCommand(), top.Command(), balance.Command(), console.Command(), doctorCommand(), guardCommand(), porterCommand(), exports.Sender(), watchdogCommand(),
 		},
 		Reader:                 stdin,
 		Writer:                 stdout,

@@ -15,6 +15,7 @@ import (
 
 func haCommand() *cli.Command {
 	return talk.Group("ha", "see and control which node may run a guest",
+		haWhatIfCommand(),
 		&cli.Command{Name: "status", Usage: "show the owner, epoch and lease of every guest", Action: haStatus},
 		&cli.Command{Name: "why", Usage: "explain why a guest runs, or does not run, on this node", ArgsUsage: "VM", Action: haWhy},
 		&cli.Command{

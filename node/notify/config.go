@@ -12,11 +12,16 @@ import (
 // decoder of its own, so that the strictness of the file's holds for it too.
 type Config []Target
 
-// Target is one of webhook, exec and syslog.
+// Target is one of webhook, mail, exec and syslog.
 type Target struct {
 	Webhook    string `yaml:"webhook"`     // URL, http or https
 	SecretFile string `yaml:"secret_file"` // of the webhook's signature; none: unsigned
 	CAFile     string `yaml:"ca_file"`     // PEM; trusted instead of the system's authorities
+
+	Mail   string `yaml:"mail"`   // addresses; SecretFile and CAFile are for the Server
+	From   string `yaml:"from"`   // empty: the first of them
+	Server string `yaml:"server"` // empty: this host
+	User   string `yaml:"user"`
 
 	Exec string `yaml:"exec"` // absolute path of a program
 
@@ -51,13 +56,13 @@ func (c Config) Check() error {
 
 func (t Target) check() error {
 	kinds := 0
-	for _, given := range []bool{t.Webhook != "", t.Exec != "", t.Syslog} {
+	for _, given := range []bool{t.Webhook != "", t.Mail != "", t.Exec != "", t.Syslog} {
 		if given {
 			kinds++
 		}
 	}
 	if kinds != 1 {
-		return errors.New("give exactly one of webhook, exec and syslog")
+		return errors.New("give exactly one of webhook, mail, exec and syslog")
 	}
 	if t.Timeout < 0 || t.Timeout > maxTimeout {
 		return fmt.Errorf("timeout %v: use up to %v", t.Timeout, maxTimeout)
@@ -65,13 +70,20 @@ func (t Target) check() error {
 	if t.Least != "" && t.Least != Info && t.Least != Warning && t.Least != Alarm {
 		return fmt.Errorf("least %q: use info, warning or alarm", t.Least)
 	}
-	if t.Webhook == "" && (t.SecretFile != "" || t.CAFile != "") {
-		return errors.New("use secret_file and ca_file only with a webhook")
+	if t.Mail == "" && t.From+t.Server+t.User != "" {
+		return errors.New("use from, server and user only with mail")
+	}
+	if t.Webhook+t.Mail == "" && (t.SecretFile != "" || t.CAFile != "") {
+		return errors.New("use secret_file and ca_file only with a webhook or mail")
 	}
 	for _, path := range []string{t.SecretFile, t.CAFile, t.Exec} {
 		if path != "" && !filepath.IsAbs(path) {
 			return fmt.Errorf("%q is not an absolute path", path)
 		}
+	}
+	if t.Mail != "" {
+		_, err := parseMail(t)
+		return err
 	}
 	if t.Webhook == "" {
 		return nil

@@ -11,6 +11,8 @@ func (t Target) open(log *slog.Logger) (sender, error) {
 	switch {
 	case t.Webhook != "":
 		return newWebhook(t)
+	case t.Mail != "":
+		return newMailer(t)
 	case t.Exec != "":
 		return newHook(t, log)
 	}
@@ -27,6 +29,9 @@ type late struct {
 func (l late) name() string {
 	if l.target.Exec != "" {
 		return "exec " + l.target.Exec
+	}
+	if l.target.Mail != "" {
+		return "mail " + l.target.Mail
 	}
 	host := ""
 	if address, err := url.Parse(l.target.Webhook); err == nil {

@@ -35,6 +35,8 @@ func (c Config) identity(i int) (kind, key string) {
 		switch {
 		case t.Webhook != "":
 			return "webhook", t.Webhook
+		case t.Mail != "":
+			return "mail", t.Mail
 		case t.Exec != "":
 			return "exec", t.Exec
 		}

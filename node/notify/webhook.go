@@ -5,8 +5,6 @@ import (
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -14,13 +12,9 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
-
-	"vmctl/vm/text"
 )
 
 // webhook posts deliveries to a URL.
@@ -39,16 +33,9 @@ func newWebhook(t Target) (*webhook, error) {
 	if err != nil {
 		return nil, errors.New("webhook: not a URL")
 	}
-	settings := &tls.Config{MinVersion: tls.VersionTLS12}
-	if t.CAFile != "" {
-		pem, err := text.ReadFile(t.CAFile)
-		if err != nil {
-			return nil, fmt.Errorf("read ca_file: %w", err)
-		}
-		settings.RootCAs = x509.NewCertPool()
-		if !settings.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("read ca_file: %s has no certificate", t.CAFile)
-		}
+	settings, err := trusting(t.CAFile)
+	if err != nil {
+		return nil, err
 	}
 	w := &webhook{url: t.Webhook, host: target.Host, secretFile: t.SecretFile, timeout: t.timeout()}
 	w.client = &http.Client{
@@ -58,47 +45,18 @@ func newWebhook(t Target) (*webhook, error) {
 			ForceAttemptHTTP2: true, MaxResponseHeaderBytes: 64 << 10},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	_, err = w.secret()
+	_, err = readSecret(w.secretFile)
 	return w, err
 }
 
 func (w *webhook) name() string { return "webhook " + w.host }
-
-// secret is read for every attempt, so that a new one needs no restart.
-func (w *webhook) secret() ([]byte, error) {
-	if w.secretFile == "" {
-		return nil, nil
-	}
-	file, err := os.OpenFile(w.secretFile, os.O_RDONLY|syscall.O_NONBLOCK, 0)
-	if err != nil {
-		return nil, fmt.Errorf("read secret_file: %w", err)
-	}
-	defer file.Close()
-	info, err := file.Stat()
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("read secret_file: %w", err)
-	case !info.Mode().IsRegular():
-		return nil, fmt.Errorf("read secret_file: %s is not a regular file", w.secretFile)
-	case info.Mode().Perm()&0o077 != 0:
-		return nil, fmt.Errorf("read secret_file: other users may read it; run: chmod 600 %s", w.secretFile)
-	}
-	secret, err := io.ReadAll(io.LimitReader(file, 4096))
-	if err != nil {
-		return nil, fmt.Errorf("read secret_file: %w", err)
-	}
-	if secret = bytes.TrimRight(secret, "\r\n"); len(secret) == 0 {
-		return nil, fmt.Errorf("read secret_file: %s is empty", w.secretFile)
-	}
-	return secret, nil
-}
 
 func (w *webhook) send(ctx context.Context, d Delivery) error {
 	body, err := json.Marshal(d)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errRefused, err)
 	}
-	secret, err := w.secret()
+	secret, err := readSecret(w.secretFile)
 	if err != nil {
 		return err
 	}

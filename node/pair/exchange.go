@@ -29,12 +29,13 @@ const exchangeRest = 50 * time.Millisecond
 // Knowledge is everything one node tells the other: idempotent, in any order,
 // as often as one likes.
 type Knowledge struct {
-	Guests    map[string]records.Guest  `msgpack:"guests"`
-	Witnesses []Witness                 `msgpack:"witnesses"`
-	Node      Info                      `msgpack:"node"`  // empty from an earlier version
-	State     State                     `msgpack:"state"` // of the one who tells; empty from an earlier version
-	Kept      map[string][]records.Kept `msgpack:"kept"`  // there, by guest
-	Backups   map[string]records.Backup `msgpack:"backups,omitempty"`
+	Guests    map[string]records.Guest   `msgpack:"guests"`
+	Witnesses []Witness                  `msgpack:"witnesses"`
+	Node      Info                       `msgpack:"node"`  // empty from an earlier version
+	State     State                      `msgpack:"state"` // of the one who tells; empty from an earlier version
+	Kept      map[string][]records.Kept  `msgpack:"kept"`  // there, by guest
+	Backups   map[string]records.Backup  `msgpack:"backups,omitempty"`
+	Settings  map[string]records.Setting `msgpack:"settings,omitempty"`
 }
 
 // Info is what a node says of itself. Older agents say nothing: then Memory
@@ -187,7 +188,7 @@ func (x *Exchange) moved(theirs Knowledge, conn *wire.Conn) {
 
 func (x *Exchange) collect() (Knowledge, error) {
 	record, _ := x.members.Current()
-	k := Knowledge{Guests: map[string]records.Guest{}, Backups: map[string]records.Backup{}, Witnesses: record.Witnesses, Node: x.Self()}
+	k := Knowledge{Guests: map[string]records.Guest{}, Backups: map[string]records.Backup{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Node: x.Self()}
 	k.State, k.Kept = x.Tell()
 	err := x.db.View(func(tx *store.Tx) error {
 		for row, err := range records.Guests.Prefix(tx, "") {
@@ -195,6 +196,12 @@ func (x *Exchange) collect() (Knowledge, error) {
 				return err
 			}
 			k.Guests[row.Key] = row.Value
+		}
+		for row, err := range records.PairSettings.Prefix(tx, "") {
+			if err != nil {
+				return err
+			}
+			k.Settings[row.Key] = row.Value
 		}
 		for row, err := range records.Backups.Prefix(tx, "") {
 			if err != nil {
@@ -232,6 +239,14 @@ func (x *Exchange) Learn(theirs Knowledge) error {
 				return err
 			}
 			news[id] = record
+		}
+		for key, setting := range theirs.Settings {
+			if row, err := records.PairSettings.Get(tx, key); err == nil && !setting.Changed.After(row.Value.Changed) {
+				continue
+			}
+			if _, err := records.PairSettings.Put(tx, key, setting); err != nil {
+				return err
+			}
 		}
 		for key, record := range theirs.Backups {
 			row, err := records.Backups.Get(tx, key)

@@ -2,6 +2,7 @@ package network
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -20,7 +21,7 @@ func Leading() ([]string, error) {
 	}
 	leads := map[int]bool{}
 	for _, link := range links {
-		if _, tap := link.(*netlink.Tuntap); !tap {
+		if _, tap := link.(*netlink.Tuntap); !tap && !strings.HasPrefix(link.Attrs().Name, ServicePort) {
 			leads[link.Attrs().MasterIndex] = true
 		}
 	}

@@ -4,30 +4,48 @@ import (
 	"fmt"
 	"math"
 	"time"
+
+	"vmctl/ha/balance"
 )
 
 // Thresholds are "thresholds:" of the agent's config file. What is nil has its default.
 type Thresholds struct {
-	HostCPU       *float64       `yaml:"host-cpu"`       // percent of all processors
-	GuestMemory   *float64       `yaml:"guest-memory"`   // percent that a guest uses of its own
-	DiskFull      *time.Duration `yaml:"disk-full"`      // until the guests' disks have no room; 0: no alarm
-	CheckpointAge *time.Duration `yaml:"checkpoint-age"` // 0: no alarm
-	Guests        []Guest        `yaml:"guests"`
+	HostCPU        *float64       `yaml:"host-cpu"`        // percent of all processors
+	GuestMemory    *float64       `yaml:"guest-memory"`    // percent that a guest uses of its own
+	DiskFull       *time.Duration `yaml:"disk-full"`       // until the guests' disks have no room; 0: no alarm
+	CheckpointAge  *time.Duration `yaml:"checkpoint-age"`  // 0: no alarm
+	GuestCPU       *float64       `yaml:"guest-cpu"`       // percent of its own processors
+	MemoryPressure *float64       `yaml:"memory-pressure"` // percent of the time that something waits for memory
+	DiskLatency    *time.Duration `yaml:"disk-latency"`    // of a guest's requests; 0: no alarm
+	NetworkErrors  *float64       `yaml:"network-errors"`  // a minute; 0: no alarm
+	Temperature    *float64       `yaml:"temperature"`     // in degrees Celsius; 0: no alarm
+	BalanceCPU     *float64       `yaml:"balance-cpu"`     // percent of a host from which guests are to move
+	BalanceMemory  *float64       `yaml:"balance-memory"`
+	Guests         []Guest        `yaml:"guests"`
 }
 
 // Guest has the thresholds of one guest that differ.
 type Guest struct {
 	VM            string         `yaml:"vm"`
+	CPU           *float64       `yaml:"cpu"`
+	DiskLatency   *time.Duration `yaml:"disk-latency"`
 	Memory        *float64       `yaml:"memory"`
 	CheckpointAge *time.Duration `yaml:"checkpoint-age"`
 }
 
 // Defaults.
 const (
-	hostCPU     = 90
-	guestMemory = 95
-	diskFull    = 3 * 24 * time.Hour
-	intervals   = 5 // of checkpoints
+	hostCPU        = 90
+	guestMemory    = 95
+	diskFull       = 3 * 24 * time.Hour
+	guestCPU       = 100 // a guest is there to work
+	memoryPressure = 10
+	diskLatency    = time.Second / 2
+	networkErrors  = 10
+	temperature    = 90
+	balanceCPU     = 80
+	balanceMemory  = 90
+	intervals      = 5 // of checkpoints
 )
 
 // leastAge keeps an alarm from standing for every checkpoint that is left out.
@@ -35,8 +53,9 @@ const leastAge = time.Second
 
 // Check says what is wrong with t by itself.
 func (t Thresholds) Check() error {
-	percents := map[string]*float64{"host-cpu": t.HostCPU, "guest-memory": t.GuestMemory}
+	percents := map[string]*float64{"host-cpu": t.HostCPU, "guest-memory": t.GuestMemory, "guest-cpu": t.GuestCPU, "memory-pressure": t.MemoryPressure, "balance-cpu": t.BalanceCPU, "balance-memory": t.BalanceMemory}
 	times := map[string]*time.Duration{"disk-full": t.DiskFull, "checkpoint-age": t.CheckpointAge}
+	least := min(first(0, t.NetworkErrors), first(0, t.Temperature), float64(first(0, t.DiskLatency)))
 	seen := map[string]bool{}
 	for _, g := range t.Guests {
 		if g.VM == "" {
@@ -45,8 +64,11 @@ func (t Thresholds) Check() error {
 		if seen[g.VM] {
 			return fmt.Errorf("thresholds: guest %s is there twice", g.VM)
 		}
-		seen[g.VM] = true
+		seen[g.VM], percents["cpu of "+g.VM], least = true, g.CPU, min(least, float64(first(0, g.DiskLatency)))
 		percents["memory of "+g.VM], times["checkpoint-age of "+g.VM] = g.Memory, g.CheckpointAge
+	}
+	if !(least >= 0) {
+		return fmt.Errorf("thresholds: disk-latency, network-errors and temperature: use more than 0, or 0 for no alarm")
 	}
 	for name, percent := range percents {
 		if percent != nil && !(*percent >= 1 && *percent <= 100) {
@@ -87,4 +109,9 @@ func (t Thresholds) Late(guest string, interval time.Duration) time.Duration {
 		return math.MaxInt64
 	}
 	return max(age, 2*interval)
+}
+
+// Balance is the load of a host from which guests are to leave it.
+func (t Thresholds) Balance() balance.Load {
+	return balance.Load{CPU: first(balanceCPU, t.BalanceCPU) / 100, Memory: first(balanceMemory, t.BalanceMemory) / 100}
 }

@@ -2,6 +2,7 @@ package thresholds
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"vmctl/node/api"
@@ -9,9 +10,14 @@ import (
 
 // Kinds of alarms.
 const (
-	HostBusy    = "host-busy"
-	GuestMemory = "guest-memory"
-	DiskFilling = "disk-filling"
+	HostBusy      = "host-busy"
+	GuestMemory   = "guest-memory"
+	DiskFilling   = "disk-filling"
+	HostMemory    = "host-memory"
+	HostHot       = "host-hot"
+	NetworkErrors = "network-errors"
+	DiskSlow      = "disk-slow"
+	GuestBusy     = "guest-busy"
 )
 
 const (
@@ -48,7 +54,7 @@ type level struct {
 func (w *Watch) Begin(standing []api.Alarm, past []api.LoadPoint) {
 	w.levels = map[[2]string]*level{}
 	for _, a := range standing {
-		if a.Kind == HostBusy || a.Kind == GuestMemory || a.Kind == DiskFilling {
+		if slices.Contains([]string{HostBusy, GuestMemory, DiskFilling, HostMemory, HostHot, NetworkErrors, DiskSlow, GuestBusy}, a.Kind) {
 			w.levels[[2]string{a.Kind, a.VM}] = &level{on: true, text: a.Text}
 			w.Set(a.Kind, a.VM, true, a.Text)
 		}
@@ -75,15 +81,36 @@ func (w *Watch) Step(now time.Time, load api.Load) {
 		}
 		from := first(hostCPU, t.HostCPU)
 		see(HostBusy, "", 100*h.CPU, from, from-10, fmt.Sprintf("the processors of this host are %.0f %% busy, and were above %.0f %% for a while: guests are slow, and checkpoints may be late", 100*h.CPU, from))
+		if from := first(memoryPressure, t.MemoryPressure); h.Pressure != nil {
+			see(HostMemory, "", 100**h.Pressure, from, from/2, fmt.Sprintf("programs of this host wait for memory for %.0f %% of the time", 100**h.Pressure))
+		}
+		if from := first(temperature, t.Temperature); h.Celsius != nil && from > 0 {
+			see(HostHot, "", *h.Celsius, from, from-5, fmt.Sprintf("a sensor of this host has %.0f °C", *h.Celsius))
+		}
+		if from := first(networkErrors, t.NetworkErrors); from > 0 {
+			see(NetworkErrors, "", h.Errors, from, from/2, fmt.Sprintf("the network cards of this host count %.0f errors a minute", h.Errors))
+		}
 		known[[2]string{DiskFilling, ""}] = true
 		w.stepDisk(now, h.Disk)
 	}
+	worst, slow := 0.0, "" // guests share the disk that is the cause
 	for _, g := range load.Guests {
-		if g.Node == w.Node && g.MemoryUsed != nil {
+		if g.Node != w.Node {
+			continue
+		}
+		if from := first(diskLatency, t.of(g.VM).DiskLatency, t.DiskLatency); from > 0 && float64(g.Latency)/float64(from) > worst {
+			worst, slow = float64(g.Latency)/float64(from), fmt.Sprintf("guests wait for their disks: %s for %v a request", g.VM, g.Latency.Round(time.Millisecond))
+		}
+		if from := first(guestCPU, t.of(g.VM).CPU, t.GuestCPU); g.CPUs > 0 && from < 100 {
+			busy := min(100, 100*g.CPU/float64(g.CPUs))
+			see(GuestBusy, g.VM, busy, from, from*0.9, fmt.Sprintf("the processors of %s are %.0f %% busy", g.VM, busy))
+		}
+		if g.MemoryUsed != nil {
 			from := first(guestMemory, t.of(g.VM).Memory, t.GuestMemory)
 			see(GuestMemory, g.VM, 100**g.MemoryUsed, from, from-5, fmt.Sprintf("%s uses %.0f %% of its memory", g.VM, 100**g.MemoryUsed))
 		}
 	}
+	see(DiskSlow, "", worst, 1, 0.5, slow)
 	for key := range w.levels {
 		if !known[key] { // the guest has left or stopped, or its agent is silent
 			w.see(key[0], key[1], 0, 1, 1, settle, "")

@@ -1,0 +1,2 @@
+// Package balance is `vmctl balance`, of guests and of services.
+package balance

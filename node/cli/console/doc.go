@@ -1,0 +1,2 @@
+// Package console is `vmctl console`: the web console, its users and tokens.
+package console

@@ -1,0 +1,151 @@
+package balancing
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"vmctl/ha/balance"
+	"vmctl/node/admission"
+	"vmctl/node/api"
+	"vmctl/node/commands"
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+// Balancing implements api.Balancer.
+type Balancing struct {
+	Commands   *commands.Commands
+	Agent      *api.Client // this node's
+	Alarms     *events.Alarms
+	Thresholds balance.Load
+
+	states sync.Map // a spread.State by the name of its service
+}
+
+func settings[T any](b *Balancing, kind string) records.Settings[T] {
+	return records.Settings[T]{DB: b.Commands.DB, Kind: kind, Share: b.Commands.Exchange.Soon}
+}
+
+func (b *Balancing) auto() bool {
+	all, _ := settings[bool](b, "balance").All()
+	return all["auto"]
+}
+
+// SetAuto implements api.Balancer.
+func (b *Balancing) SetAuto(ctx context.Context, on bool) (api.Balance, error) {
+	if err := settings[bool](b, "balance").Set("auto", &on); err != nil {
+		return api.Balance{}, err
+	}
+	return b.Balance(ctx)
+}
+
+// Balance implements api.Balancer.
+func (b *Balancing) Balance(ctx context.Context) (api.Balance, error) {
+	out := api.Balance{Auto: b.auto(), Hosts: []api.BalanceHost{}}
+	status, err := b.Commands.Status(ctx)
+	if err != nil {
+		return out, err
+	}
+	if out.Reason = b.hindrance(status); out.Reason != "" {
+		return out, nil
+	}
+	pair, seconds, err := b.measure(ctx, status)
+	if err != nil {
+		return out, fmt.Errorf("measure the load of both hosts: %w", err)
+	}
+	advice, room := pair.Decide(time.Now()), b.Commands.Both()
+	out.Seconds, out.Reason, out.Stay = seconds, advice.Reason, advice.Stay
+	if advice.Guest >= 0 {
+		g := pair.Guests[advice.Guest]
+		out.VM, out.To, out.Bytes = g.Name, pair.Hosts[1-g.Host].Name, int64(g.Bytes)
+		room = moved(room, out.VM, out.To)
+	}
+	for i, h := range pair.Hosts {
+		need, fits := room.Fit(h.Name)
+		after := advice.After[i].Used
+		out.Hosts = append(out.Hosts, api.BalanceHost{
+			Name: h.Name, CPU: h.Used.CPU / h.Has.CPU, Memory: h.Used.Memory / h.Has.Memory, CPUAfter: after.CPU / h.Has.CPU, MemoryAfter: after.Memory / h.Has.Memory,
+			NeededBytes: int64(need.Memory), MemoryBytes: int64(room.Host(h.Name).Has.Memory), Fits: fits != nil && *fits,
+		})
+	}
+	return out, nil
+}
+
+// hindrance is why no guest moves, whatever the load.
+func (b *Balancing) hindrance(status api.Status) string {
+	c := b.Commands
+	switch {
+	case status.Cluster == nil || len(status.Cluster.Members) < 2:
+		return "this node has no peer"
+	case !c.Core.PeerHeard():
+		return "the other node does not answer"
+	case status.Node.Maintenance:
+		return "this node is in maintenance"
+	}
+	if err := c.Peer.Refusal(); err != nil {
+		return err.Error()
+	}
+	for _, g := range c.Guests.List() {
+		if g.Now().Record.Move != nil {
+			return g.Name() + " is being moved"
+		}
+	}
+	return ""
+}
+
+func moved(room admission.Pair, guest, to string) admission.Pair {
+	room.Guests = slices.Clone(room.Guests)
+	for i, g := range room.Guests {
+		if g.Spec.Name == guest {
+			room.Guests[i].Owner = to
+		}
+	}
+	return room
+}
+
+// held is why a guest does not go to a host.
+func held(v api.VM, spec vm.Spec, used api.GuestUsage, room admission.Pair, to string) string {
+	switch _, fits := moved(room, v.Name, to).Fit(to); {
+	case spec.Recovery.Pinned:
+		return "it is pinned"
+	case v.State != string(vm.StateRunning):
+		return "it is " + v.State
+	case used.Busy || v.Filling != nil || v.Arriving != nil:
+		return "its disks or its memory are being copied"
+	case v.Protection.Level != vm.ProtectNone && v.Covered() != v.Protection.Level:
+		return "its replica is not ready"
+	case slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type != vm.NICBridge }):
+		return "a card of it belongs to its host"
+	case v.Protection.Level == vm.ProtectNone && slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Path != "" }):
+		return "a disk of it is a file of its host"
+	case fits == nil || !*fits:
+		return to + " alone could not hold it and all protected guests"
+	}
+	return ""
+}
+
+// Run moves guests while its user wants that, until ctx ends.
+func (b *Balancing) Run(ctx context.Context) {
+	c := b.Commands
+	task.Every(ctx, time.Minute, func() {
+		if other, paired := c.Members.Peer(); !paired || other.Name < c.Node || !b.auto() {
+			return
+		}
+		advice, err := b.Balance(ctx)
+		if err != nil || advice.VM == "" || advice.Seconds < 0.8*balance.Window.Seconds() {
+			return
+		}
+		if err = settings[time.Time](b, "tried").Set(advice.VM, new(time.Now())); err == nil {
+			c.Journal.Record(events.Info, "balance-moves", advice.VM, fmt.Sprintf("%s goes to %s: %s", advice.VM, advice.To, advice.Reason))
+			_, err = b.Agent.Migrate(ctx, advice.VM, api.MigrationOptions{TimeoutSeconds: time.Hour.Seconds()}, func(api.Migration) error { return nil })
+		}
+		if err != nil && ctx.Err() == nil {
+			c.Journal.Record(events.Warning, "balance-failed", advice.VM, events.OneLine(err.Error()))
+		}
+	})
+}

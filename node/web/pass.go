@@ -1,0 +1,135 @@
+package web
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/coder/websocket"
+
+	"vmctl/node/api"
+	"vmctl/node/task"
+	"vmctl/node/web/access"
+)
+
+// passOn has the agent's socket answer.
+func (s *Server) passOn(w http.ResponseWriter, r *http.Request, who access.Person) {
+	// Read here: the server closes it with the first word of the answer.
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
+	if err != nil {
+		refuse(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
+		return
+	}
+	r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
+	proxy := httputil.ReverseProxy{
+		Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", s.Socket)
+		}},
+		FlushInterval: -1, ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
+		Rewrite: func(p *httputil.ProxyRequest) {
+			p.SetURL(&url.URL{Scheme: "http", Host: "vmctl"})
+			p.Out.Header = http.Header{"Connection": p.Out.Header["Connection"], "Upgrade": p.Out.Header["Upgrade"]}
+		},
+		ModifyResponse: func(said *http.Response) error {
+			if !who.Role.May(api.Administer) && strings.HasSuffix(said.Header.Get("Content-Type"), "json") {
+				values := json.NewDecoder(said.Body)
+				values.UseNumber()
+				said.Body, said.ContentLength = &discreet{Closer: said.Body, values: values}, -1
+				said.Header.Del("Content-Length")
+			}
+			return nil
+		},
+		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
+			refuse(w, http.StatusBadGateway, api.Errorf(api.Unreachable, "the agent does not answer: %v", err))
+		},
+	}
+	proxy.ServeHTTP(w, r)
+}
+
+// discreet are JSON values without the words of a spec that may hold secrets.
+type discreet struct {
+	io.Closer
+	values *json.Decoder
+	next   bytes.Buffer
+}
+
+func (d *discreet) Read(p []byte) (int, error) {
+	if d.next.Len() == 0 {
+		var value any
+		if err := d.values.Decode(&value); err != nil {
+			return 0, err
+		}
+		hide(value)
+		if err := json.NewEncoder(&d.next).Encode(value); err != nil {
+			return 0, err
+		}
+	}
+	return d.next.Read(p)
+}
+
+func hide(value any) {
+	switch v := value.(type) {
+	case []any:
+		for _, one := range v {
+			hide(one)
+		}
+	case map[string]any:
+		if spec, ok := v["spec"].(map[string]any); ok {
+			delete(spec, "cloud_init")
+			delete(spec, "append")
+		}
+		for _, one := range v {
+			hide(one)
+		}
+	}
+}
+
+// line joins a browser to a guest's screen or serial line.
+func (s *Server) line(w http.ResponseWriter, r *http.Request, who access.Person) {
+	socket, err := websocket.Accept(w, r, nil) // of this origin only
+	if err != nil {
+		return // it has said why
+	}
+	defer socket.CloseNow()
+	agent := api.NewClient(s.Socket)
+	defer agent.Close()
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	open := agent.Console
+	if r.PathValue("line") == "screen" {
+		open = func(ctx context.Context, name string) (io.ReadWriteCloser, error) {
+			return api.OpenScreen(ctx, agent, name)
+		}
+	}
+	guest, err := open(ctx, r.PathValue("vm"))
+	if err != nil {
+		why := api.AsError(err).Message
+		_ = socket.Close(websocket.StatusNormalClosure, strings.ToValidUTF8(why[:min(len(why), 120)], ""))
+		return
+	}
+	defer guest.Close()
+	defer context.AfterFunc(ctx, func() { guest.Close() })()
+	s.Record("requested", fmt.Sprintf("%s opens from %s: %.200s", who.Name, r.RemoteAddr, r.URL.EscapedPath()))
+	browser := websocket.NetConn(ctx, socket, websocket.MessageBinary)
+	defer task.Start(ctx, func(context.Context) { _, _ = io.Copy(guest, browser); cancel() })()
+	defer task.Start(ctx, func(ctx context.Context) { // a phone that sleeps would keep the line for ever
+		task.Every(ctx, 20*time.Second, func() {
+			bound, done := context.WithTimeout(ctx, time.Minute)
+			defer done()
+			if socket.Ping(bound) != nil {
+				cancel()
+			}
+		})
+	})()
+	_, _ = io.Copy(browser, guest)
+	_ = browser.Close()
+}

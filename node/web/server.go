@@ -1,0 +1,146 @@
+package web
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/net/netutil"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/node/task"
+	"vmctl/node/web/access"
+)
+
+const (
+	defaultListen   = ":7443"
+	mostConnections = 1024
+	setting         = "served"
+)
+
+// Server implements api.Gatekeeper.
+type Server struct {
+	*access.Keys
+	Options records.Settings[api.ConsoleOptions]
+	Socket  string // of the API
+	Dir     string // for its own certificate
+	Host    string // at which others reach this one; empty: its name
+	Record  func(kind, text string)
+	Alarm   func(on bool, text string)
+	Log     *slog.Logger
+
+	mu     sync.Mutex
+	served api.ConsoleOptions
+	stop   func() // nil: it does not serve
+}
+
+// Run serves while the console is enabled, until ctx ends. An address that cannot be had may come later.
+func (s *Server) Run(ctx context.Context) {
+	for ; ctx.Err() == nil; task.Pause(ctx, 5*time.Second) {
+		s.mu.Lock()
+		all, err := s.Options.All()
+		if options, on := all[setting]; on && s.stop == nil {
+			err = s.serve(options)
+		}
+		s.Alarm(err != nil, fmt.Sprint("the web console is not served: ", err))
+		s.mu.Unlock()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.end()
+}
+
+func (s *Server) end() {
+	if s.stop != nil {
+		s.stop()
+		s.stop = nil
+	}
+}
+
+func (s *Server) serve(options api.ConsoleOptions) error {
+	if _, err := s.certificate(options); err != nil {
+		return err
+	}
+	listener, err := net.Listen("tcp", options.Listen)
+	if err != nil {
+		return err
+	}
+	s.served, s.stop = options, task.Start(context.Background(), func(ctx context.Context) {
+		defer listener.Close()
+		server := &http.Server{
+			Handler: s.handler(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 32 << 10,
+			BaseContext: func(net.Listener) context.Context { return ctx }, ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
+			// Read each time: one that is renewed needs no restart.
+			TLSConfig: &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return s.certificate(options) }},
+		}
+		defer context.AfterFunc(ctx, func() { server.Close() })()
+		if err := server.ServeTLS(netutil.LimitListener(listener, mostConnections), "", ""); ctx.Err() == nil {
+			s.Log.Error("the web console has ended", "error", err)
+		}
+	})
+	return nil
+}
+
+// Enable implements api.Gatekeeper.
+func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api.ConsoleLink, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	all, err := s.Options.All()
+	if err != nil {
+		return link, err
+	}
+	was, on := all[setting]
+	if options.Listen = cmp.Or(options.Listen, was.Listen, defaultListen); options.Certificate+options.Key == "" {
+		options.Certificate, options.Key = was.Certificate, was.Key
+	}
+	host, port, err := net.SplitHostPort(options.Listen)
+	if err != nil || port == "" || port == "0" {
+		return link, api.Errorf(api.Usage, "enable the console: listen %q: use ADDRESS:PORT, or :PORT", options.Listen)
+	}
+	certificate, err := s.certificate(options)
+	if err != nil {
+		return link, api.Errorf(api.Usage, "enable the console: %v", err)
+	}
+	if s.stop == nil || s.served != options {
+		s.end()
+		if err = s.serve(options); err == nil {
+			err = s.Options.Set(setting, &options)
+		}
+		if err != nil {
+			if s.end(); on {
+				_ = s.serve(was) // Run tells of it
+			}
+			return link, api.Errorf(api.Conflict, "enable the console: %v", err).WithHint("Give another address with --listen.")
+		}
+		s.Record("console-changed", "the web console is served at "+options.Listen)
+	}
+	if host == "" || net.ParseIP(host).IsUnspecified() {
+		host = s.nameIn(certificate.Leaf)
+	}
+	return api.ConsoleLink{
+		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.Link(), Expires: api.Time{Time: time.Now().Add(access.LinkLife)},
+		Fingerprint: strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(certificate.Leaf.Raw)), " ", ":"),
+	}, nil
+}
+
+// Disable implements api.Gatekeeper.
+func (s *Server) Disable(context.Context) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.Options.Set(setting, nil); err != nil {
+		return err
+	}
+	s.end()
+	s.EndAll()
+	s.Record("console-changed", "the web console is off")
+	return nil
+}
