@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/state"
@@ -21,23 +22,18 @@ type rebuild struct {
 // unmirrorBound is how long a change waits until the mirrors are down.
 const unmirrorBound = 30 * time.Second
 
-// asked is what the user wants changed; nil: nothing.
-func (s *Side) asked() *rebuild {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.wish
+// wish holds the change that the user has asked for and that is not begun.
+type wish struct {
+	guest *state.Guest
+	asked atomic.Pointer[rebuild] // nil: none
 }
 
-// ask exchanges that wish for another, if it is was, and says whether it did.
-func (s *Side) ask(was, wish *rebuild) bool {
-	s.mu.Lock()
-	if s.wish != was {
-		s.mu.Unlock()
+// exchange puts another in the place of was, if that is the wish, and says whether it did.
+func (w *wish) exchange(was, another *rebuild) bool {
+	if !w.asked.CompareAndSwap(was, another) {
 		return false
 	}
-	s.wish = wish
-	s.mu.Unlock()
-	s.guest.Change(func(*state.State) {}) // who waits for a wish looks again
+	w.guest.Change(func(*state.State) {}) // who waits for a wish looks again
 	return true
 }
 
@@ -46,7 +42,7 @@ func (s *Side) between(ctx context.Context, m *state.Machine, reason string, do 
 	wish := &rebuild{why: reason, do: do, done: make(chan error, 1)}
 	wait, cancel := context.WithTimeout(ctx, unmirrorBound)
 	defer cancel()
-	if !s.ask(nil, wish) {
+	if !s.wish.exchange(nil, wish) {
 		return errors.New("its hardware is being changed")
 	}
 	why := errors.New("the guest has stopped")
@@ -57,7 +53,7 @@ func (s *Side) between(ctx context.Context, m *state.Machine, reason string, do 
 	case <-wait.Done():
 		why = fmt.Errorf("cannot stop its disk mirrors to the peer: %w", wait.Err())
 	}
-	if s.ask(wish, nil) { // it is withdrawn
+	if s.wish.exchange(wish, nil) { // it is withdrawn
 		return why
 	}
 	select { // it has begun and is bounded
@@ -70,7 +66,7 @@ func (s *Side) between(ctx context.Context, m *state.Machine, reason string, do 
 
 // sayAsked tells people why the replica does not count for now.
 func (s *Side) sayAsked() {
-	wish, spec := s.asked(), s.guest.Spec()
+	wish, spec := s.wish.asked.Load(), s.guest.Spec()
 	if wish == nil || spec.Protection.Level == vm.ProtectNone {
 		return
 	}
@@ -83,8 +79,8 @@ func (s *Side) sayAsked() {
 // doAsked does what the user has asked for, if anything. unmirrored is why the
 // mirrors are still there.
 func (s *Side) doAsked(ctx context.Context, unmirrored error) {
-	wish := s.asked()
-	if wish == nil || !s.ask(wish, nil) {
+	wish := s.wish.asked.Load()
+	if wish == nil || !s.wish.exchange(wish, nil) {
 		return
 	}
 	err := unmirrored

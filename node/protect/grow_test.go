@@ -35,6 +35,7 @@ type sized struct {
 // noGuard is the guard of a machine that is only a monitor.
 type noGuard struct{ vm.Guard }
 
+func (noGuard) PID() int                                         { return 0 }
 func (noGuard) Done() <-chan struct{}                            { return nil }
 func (noGuard) Dead() <-chan struct{}                            { return nil }
 func (noGuard) Status(context.Context) (s guard.Status, _ error) { return s, nil }
@@ -148,8 +149,8 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 	// Nobody takes it: it is withdrawn.
 	bound, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if err := s.Grow(bound, s.m, 0, int64(8*vm.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.asked() != nil {
-		t.Errorf("nobody takes it: %v, left is %v", err, s.asked())
+	if err := s.Grow(bound, s.m, 0, int64(8*vm.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.wish.asked.Load() != nil {
+		t.Errorf("nobody takes it: %v, left is %v", err, s.wish.asked.Load())
 	}
 }
 

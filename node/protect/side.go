@@ -66,15 +66,15 @@ type Side struct {
 	guest *state.Guest
 	host  *Host
 	disks []records.DiskSize // as the guest sees them; Keep's
+	wish  wish
 
 	mu   sync.Mutex
-	wish *rebuild // asked for by the user, not begun
-	lost string   // why replication stopped last; empty: the replica was complete since
+	lost string // why replication stopped last; empty: the replica was complete since
 }
 
 // New is the side of a guest that nobody protects yet.
 func New(host *Host, guest *state.Guest) *Side {
-	s := &Side{Pacer: Pacer{guest}, guest: guest, host: host}
+	s := &Side{Pacer: Pacer{guest}, guest: guest, host: host, wish: wish{guest: guest}}
 	s.Moves, s.Instants, s.Output = &Moves{side: s, guest: guest}, &Instants{side: s, guest: guest, host: host}, &Output{side: s}
 	return s
 }
@@ -100,7 +100,7 @@ func (s *Side) Keep(ctx context.Context, m *state.Machine) {
 		level := s.level()
 		same, changed := context.WithCancel(ctx)
 		watcher := task.Start(same, func(ctx context.Context) {
-			if s.guest.Await(ctx, func(now *state.State) bool { return kindOf(now.Level()) != kindOf(level) || s.asked() != nil }) == nil {
+			if s.guest.Await(ctx, func(now *state.State) bool { return kindOf(now.Level()) != kindOf(level) || s.wish.asked.Load() != nil }) == nil {
 				changed()
 			}
 		})
