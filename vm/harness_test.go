@@ -96,6 +96,7 @@ func (g *processGuard) end(signal os.Signal, reason guard.Reason) error {
 	return nil
 }
 
+func (g *processGuard) PID() int                   { return g.cmd.Process.Pid }
 func (g *processGuard) KillNow() error             { return g.cmd.Process.Kill() }
 func (g *processGuard) Kill(context.Context) error { return g.end(os.Kill, guard.ReasonKilled) }
 func (g *processGuard) Close() error               { return nil }

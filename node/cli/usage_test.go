@@ -44,7 +44,7 @@ func TestWrongUsage(t *testing.T) {
 		{"vm rm web -f", "unknown flag -f; did you mean --force?"},
 		{"vm set web --autostart on", `too many arguments: ["on"]; write --autostart=on`},
 		{"vm kept", "NAME is missing"},
-		{"vm disk", "a command is missing; use one of: move, resize"},
+		{"vm disk", "a command is missing; use one of: add, rm, move, resize"},
 		{"vm disk move web disk0", "DIR is missing"},
 		{"vm disk move web disk0 ''", "DIR is empty"},
 		{"vm disk nope", `unknown command "nope"`},
@@ -157,7 +157,6 @@ func TestWrongUsage(t *testing.T) {
 		{"events --since -5m", "below zero"},
 		{"events --since yesterday", "invalid value"},
 		{"import", "FILE is missing"},
-		{"import https://host/web.ova", "download it first"},
 		{"import web.ova --memory 4GB", "unit GB is ambiguous"},
 		{"import web.ova --memory 0", "--memory: use more than 0"},
 		{"import web.ova --cpus 0", "--cpus 0: use more than 0"},
@@ -211,8 +210,10 @@ func TestNoAgent(t *testing.T) {
 		"snapshot show": {"web", "first"}, "snapshot restore": {"web", "first"}, "snapshot clone": {"web", "first", "web2"}, "snapshot rm": {"web", "first"},
 		"backup place add": {"nas", "dir:/mnt/nas"}, "backup rm": {"web", "0123"}, "export": {"web", "web.vmctl"}, "vm cdrom": {"web", "eject"},
 		"vm set": {"web", "--cpus", "2"}, "vm disk resize": {"web", "disk0", "+1G"}, "vm disk move": {"web", "disk0", "/srv"}, "node maintenance": {"on"}, "ha timing": {"1s"},
+		"vm disk add": {"web", "1G"}, "vm disk rm": {"web", "disk1"}, "vm nic add": {"web", "bridge=br0"}, "vm nic rm": {"web", "0"},
+		"balance service set": {"shop", "10.0.0.9/24", "--bridge", "br0", "--port", "80", "--to", "10.0.0.5"},
 	}
-	offline := map[string]bool{"node run": true, "witness run": true, "witness token": true, "doctor": true}
+	offline := map[string]bool{"node run": true, "witness run": true, "witness token": true, "doctor": true, "console openapi": true}
 	var visit func(command *cli.Command, path ...string)
 	visit = func(command *cli.Command, path ...string) {
 		for _, sub := range command.Subcommands {

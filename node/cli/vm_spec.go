@@ -57,7 +57,7 @@ func specFlags(change bool) []cli.Flag {
 		&cli.Float64Flag{Name: "settle", Usage: "move the guest back home only after `SECONDS` without a problem", DefaultText: otherwise("60")},
 		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: otherwise("the node that creates it")},
 		&cli.BoolFlag{Name: "pinned", Usage: "'vmctl balance' never moves it", DisableDefaultText: true},
-		&cli.StringSliceFlag{Name: "apart-from", Usage: "'vmctl balance' never brings it and guest `NAME` together; can be repeated"},
+		&cli.StringFlag{Name: "apart-from", Usage: "'vmctl balance' never brings it together with these `GUESTS`, such as db1,db2"},
 		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for a faster takeover; needs 53 MB there", DefaultText: otherwise("true"), Value: true},
 		&cli.BoolFlag{Name: "autostart", Usage: "start the guest when its home node boots, even if it was stopped", DisableDefaultText: true},
 	}, boardFlags(change), limitFlags(change), login.Flags(change))
@@ -181,7 +181,7 @@ func recoveryFields(c *cli.Context) map[string]any {
 		}
 	}
 	if c.IsSet("apart-from") {
-		fields["apart_from"] = append([]string{}, strings.Fields(strings.ReplaceAll(strings.Join(c.StringSlice("apart-from"), " "), ",", " "))...)
+		fields["apart_from"] = append([]string{}, strings.Fields(strings.ReplaceAll(c.String("apart-from"), ",", " "))...)
 	}
 	if c.IsSet("after") {
 		after := []string{}

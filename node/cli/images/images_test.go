@@ -19,7 +19,7 @@ func TestNamed(t *testing.T) {
 	if got := strings.Join(found, " "); got != "https://a/b /c" {
 		t.Errorf("found %s", got)
 	}
-	if isURL("/c") || isURL("ftp://x/y") || !isURL("https://a/b") {
+	if IsURL("/c") || IsURL("ftp://x/y") || !IsURL("https://a/b") {
 		t.Error("what has to be fetched is not known")
 	}
 }

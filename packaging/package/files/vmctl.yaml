@@ -18,6 +18,11 @@
 # How guests run: auto, kvm or tcg (slow, but works on every host).
 #accel: auto
 
+# Whether each guest's QEMU runs as a user of its own, who sees only the system's programs
+# and the guest's files, and which other paths it sees. Default: true, and none.
+#jail: true
+#jail-paths: [/opt/qemu/lib]
+
 # How this node switches the OTHER node off (see `vmctl ha mode --help`): a fence agent
 # from the package fence-agents, with its options. Put secrets into files that only root
 # may read. To test this without switching anything off, use `vmctl ha fence-check`.
