@@ -41,6 +41,13 @@ func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheck
 	for _, key := range lost {
 		work.Check.Broken = append(work.Check.Broken, "the record of a backup cannot be read: "+removal(key)+" removes it")
 	}
+	gone, err := missing(ctx, b, place)
+	if err != nil {
+		return work, explain(what, err)
+	}
+	for _, r := range gone {
+		work.Check.Broken = append(work.Check.Broken, sayMissing(b, r))
+	}
 	var damaged []string
 	for _, broken := range found.Broken {
 		if slices.ContainsFunc(lost, func(key string) bool { return strings.Contains(broken, key) }) {

@@ -4,9 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -37,6 +34,9 @@ func (b *Backups) PrunePlace(ctx context.Context, name string, o api.BackupPrune
 
 // prune removes what is not to stay, and frees the space that no backup needs.
 func (b *Backups) prune(ctx context.Context, place records.BackupPlace, o api.BackupPruneOptions) (done api.BackupPruned, err error) {
+	if err := hasRecords(ctx, b, place); err != nil {
+		return done, err
+	}
 	done, err = b.judge(ctx, place, o)
 	if err != nil || o.DryRun {
 		return done, err
@@ -45,27 +45,9 @@ func (b *Backups) prune(ctx context.Context, place records.BackupPlace, o api.Ba
 	if err != nil {
 		return done, err
 	}
-	if err := hasRecords(place); err != nil {
-		return done, err
-	}
 	freed, err := r.Prune(ctx)
 	done.FreedBytes, done.WaitingBytes = freed.Freed, freed.Waiting
 	return done, err
-}
-
-// hasRecords refuses a directory that lacks snapshots/, as a copy does that is not finished: no
-// block there seems to be needed.
-func hasRecords(place records.BackupPlace) error {
-	path, isDirectory := strings.CutPrefix(place.URL, directoryKind)
-	if !isDirectory {
-		return nil
-	}
-	path = filepath.Join(path, "snapshots")
-	_, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return api.Errorf(api.Unsafe, "%s is missing, so it is not known which blocks are needed", path).WithHint("Put that directory back. If the place has no backups, make an empty one.")
-	}
-	return err
 }
 
 // judge removes backups that are not to stay. Those of guests without a plan do, and of each
@@ -191,6 +173,10 @@ func (b *Backups) thin(ctx context.Context, place records.BackupPlace, vm string
 	r, err := b.opens().get(ctx, place)
 	if err != nil {
 		return err
+	}
+	if err := hasRecords(ctx, b, place); err != nil {
+		b.Commands.Journal.Seldom(events.Warning, "backup-damaged", "", fmt.Sprintf("no space is freed in place %s: %v", place.Name, err))
+		return nil
 	}
 	if _, err = r.Prune(ctx); errors.Is(err, repository.ErrBusy) {
 		return nil

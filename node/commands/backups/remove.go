@@ -23,6 +23,9 @@ func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.Backu
 	if place := damagedIn(away, id, o.Place); place != "" {
 		return api.Backup{ID: id, Place: place, Disks: []api.SnapshotDisk{}}, explain("remove record "+id, removeDamaged(ctx, b, place, id, all))
 	}
+	if gone, err := giveUp(b, id, o.Place, all, away); err != nil || gone.ID != "" {
+		return api.Backup{ID: id, Place: gone.place.Name, Disks: []api.SnapshotDisk{}}, err
+	}
 	found, err := b.choose(ctx, name, api.BackupRestoreOptions{ID: id, Place: o.Place})
 	if err != nil {
 		return api.Backup{}, err
