@@ -219,11 +219,14 @@ bench-ft: deps guest
 	go run ./node/e2e/bench/held $(FT)
 
 # A PostgreSQL server under power cuts, at each level of protection.
+# pgbench is in the server's package, which is not installed: it would start a server here.
 POSTGRES ?=
+PGBENCH := $(CURDIR)/.cache/pgbench
 .PHONY: bench-postgres
 bench-postgres: PACKAGES += postgresql-client
 bench-postgres: deps guest
-	go run ./node/e2e/bench/postgres $(POSTGRES)
+	@test -d $(PGBENCH) || { mkdir -p $(PGBENCH).half && cd $(PGBENCH).half && apt-get -qq download postgresql-15 && dpkg -x postgresql-15_*.deb . && mv $(PGBENCH).half $(PGBENCH); }
+	PATH=$(PGBENCH)/usr/lib/postgresql/15/bin:$$PATH go run ./node/e2e/bench/postgres $(POSTGRES)
 
 .PHONY: package
 package:

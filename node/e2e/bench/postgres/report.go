@@ -17,9 +17,10 @@ type Sample struct {
 	Hang    float64   `json:"hang"`   // from there until the last of them was reset
 	Commit  float64   `json:"commit"` // and until the last of the others had its next commit
 	Locked  int       `json:"locked"`
-	Commits int       `json:"commits"` // that clients knew of
-	Lost    int       `json:"lost"`    // of them
-	Since   float64   `json:"since"`   // from the oldest that was lost to the cut
+	Commits int       `json:"commits"`           // that clients knew of
+	Pgbench int       `json:"pgbench,omitempty"` // of them
+	Lost    int       `json:"lost"`              // of them
+	Since   float64   `json:"since"`             // from the oldest that was lost to the cut
 }
 
 const head = `# PostgreSQL
@@ -62,5 +63,8 @@ func report(all []Sample) string {
 			sum(func(s Sample) int { return s.Locked }), sum(func(s Sample) int { return s.Lost }), sum(func(s Sample) int { return s.Commits }), len(since), span)
 	}
 	page.WriteString("\nWith `restart` the server boots and knows no connection. There psql has keepalives, or one that only waits would wait for ever.\n")
+	if known := samples.Of(all, func(s Sample) bool { return s.Pgbench > 0 }, func(s Sample) float64 { return float64(s.Pgbench) }); len(known) > 0 {
+		fmt.Fprintf(&page, "In %d of the cuts with `ft`, `pgbench` ran beside them with two connections, and kept both; its commits are counted.\n", len(known))
+	}
 	return page.String()
 }

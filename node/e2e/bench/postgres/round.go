@@ -55,6 +55,11 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles, level str
 	if _, err := query(ctx, l, tables); err != nil {
 		return nil, err
 	}
+	if level == "ft" {
+		if err := pgbenchTables(ctx, l); err != nil {
+			return nil, err
+		}
+	}
 	to := server
 	if level == "restart" { // a server that boots does not know whom to reset
 		to += keepalives
@@ -80,6 +85,12 @@ func (p *pair) cut(ctx context.Context) (s Sample, err error) {
 	if err := lab.Eventually(ctx, patience, p.busy); err != nil {
 		return s, err
 	}
+	var beside *pgbench
+	if p.level == "ft" { // with the others its connections break, and it cannot say what it knew
+		if beside, err = startPgbench(ctx, p.lab); err != nil {
+			return s, err
+		}
+	}
 	time.Sleep(rand.N(2 * time.Second))
 	s.Level, s.Time = p.level, time.Now()
 	if err := p.owner.PowerCut(ctx); err != nil {
@@ -95,6 +106,11 @@ func (p *pair) cut(ctx context.Context) (s Sample, err error) {
 	}
 	p.stop()
 	running.Wait()
+	if beside != nil {
+		if err := beside.judge(ctx, &s); err != nil {
+			return s, err
+		}
+	}
 	if s.Locked, err = p.locked(ctx); err != nil {
 		return s, err
 	}
