@@ -85,8 +85,8 @@ func (h *Host) Launch() error {
 		}
 	}
 	agent := exec.Command("ip", args...)
-	if h.Groups {
-		agent = exec.Command("nsenter", append([]string{"--net=/run/netns/" + h.ns}, args[3:]...)...)
+	if h.Groups { // with mounts of its own, or its boot id would be the whole machine's
+		agent = exec.Command("nsenter", append([]string{"--net=/run/netns/" + h.ns, "unshare", "--mount", "--propagation=slave"}, args[3:]...)...)
 	}
 	if err := h.installQEMU(); err != nil {
 		return err
