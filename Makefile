@@ -60,7 +60,7 @@ demo: deps
 # Before a commit: vet, staticcheck, formatting, arrows, and every package whose tests
 # need no QEMU and no root. Left to `make test` are also the search of the model and
 # what is killed or cut off at every step.
-NEEDY = ^vmctl(/ha/model|/node|/node/(e2e|guest|protect|standby)(/.*)?|/packaging/.*|/snapshot|/vm|/vm/(accel|disk|guard|image|network|qmp|trial|video))?$$
+NEEDY = ^vmctl(/ha/model|/node|/node/(e2e|guest|protect|standby)(/.*)?|/packaging/.*|/snapshot|/vm|/vm/(accel|disk|guard|image|jail|network|qmp|trial|video))?$$
 LONG := Qemu|AtEvery|EveryCall|EndsBadly|NothingAcknowledgedIsLost|^TestKill$$|^TestPowerCut|^TestMutants$$
 .PHONY: check
 check:

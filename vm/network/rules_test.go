@@ -1,0 +1,95 @@
+package network
+
+import (
+	"encoding/binary"
+	"net"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+)
+
+// frame is one that a guest sends, with these bytes at these places.
+func frame(source string, kind uint16, at map[int][]byte) []byte {
+	f := make([]byte, 100)
+	mac, _ := net.ParseMAC(source)
+	copy(f[atSource:], mac)
+	binary.BigEndian.PutUint16(f[atType:], kind)
+	for place, bytes := range at {
+		copy(f[place:], bytes)
+	}
+	return f
+}
+
+// TestWhatACardMaySend has the kernel judge frames by the program of the rules.
+func TestWhatACardMaySend(t *testing.T) {
+	const other = "52:54:00:12:34:57"
+	own, _ := net.ParseMAC(testMAC)
+	foreign, _ := net.ParseMAC(other)
+	ip := func(text string) []byte { return netip.MustParseAddr(text).AsSlice() }
+	v4 := func(from string) []byte { return frame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from)}) }
+	v6 := func(from string) []byte { return frame(testMAC, unix.ETH_P_IPV6, map[int][]byte{atIP6: ip(from)}) }
+	arp := func(mac []byte, from string) []byte {
+		return frame(testMAC, unix.ETH_P_ARP, map[int][]byte{atSenderMAC: mac, atSenderIP: ip(from)})
+	}
+	dhcp := func(from string) []byte {
+		return frame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from), atProtocol: {unix.IPPROTO_UDP}, atPort: {0, 67}})
+	}
+	off, byMAC := Rules{Filter: FilterOff}, Rules{Filter: FilterMAC}
+	byIP := Rules{IP: []string{"10.0.0.5/24", "10.0.1.0/25", "fd00:1::/64"}}
+	for _, test := range []struct {
+		what   string
+		rules  Rules
+		frame  []byte
+		passes bool
+	}{
+		{"another MAC, no filter", off, frame(other, unix.ETH_P_IP, nil), true},
+		{"another MAC", byMAC, frame(other, unix.ETH_P_IP, nil), false},
+		{"any address", byMAC, v4("192.0.2.1"), true},
+		{"ARP for itself", byMAC, arp(own, "192.0.2.1"), true},
+		{"ARP for another MAC", byMAC, arp(foreign, "192.0.2.1"), false},
+		{"its address", byIP, v4("10.0.0.5"), true},
+		{"its neighbour's", byIP, v4("10.0.0.6"), false},
+		{"the last of its network", byIP, v4("10.0.1.127"), true},
+		{"the first behind it", byIP, v4("10.0.1.128"), false},
+		{"ARP for its address", byIP, arp(own, "10.0.0.5"), true},
+		{"ARP for the router's", byIP, arp(own, "10.0.0.1"), false},
+		{"an ARP probe", byIP, arp(own, "0.0.0.0"), true},
+		{"DHCP", byIP, dhcp("0.0.0.0"), true},
+		{"DHCP from another's address", byIP, dhcp("10.0.0.6"), false},
+		{"no address, and no DHCP", byIP, v4("0.0.0.0"), false},
+		{"its IPv6 network", byIP, v6("fd00:1::9"), true},
+		{"another one", byIP, v6("fd00:1:0:1::9"), false},
+		{"link-local", byIP, v6("fe80::1"), true},
+		{"where it is after a move", byIP, frame(testMAC, unix.ETH_P_RARP, nil), true},
+		{"a protocol that hides addresses", byIP, frame(testMAC, unix.ETH_P_MPLS_UC, nil), false},
+	} {
+		sources, err := test.rules.prefixes()
+		if err != nil {
+			t.Fatal(err)
+		}
+		program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: test.rules.fromGuest(own, sources)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, _, err := program.Test(test.frame)
+		if program.Close(); err != nil || (int32(got) == pass) != test.passes {
+			t.Errorf("%s: verdict %d, %v", test.what, int32(got), err)
+		}
+	}
+}
+
+func TestWrongRules(t *testing.T) {
+	for want, rules := range map[string]Rules{
+		"use mac or off": {Filter: "on"}, "use 1 to 4094": {VLAN: 4095}, "use an address": {IP: []string{"10.0.0"}}, "at most 16": {IP: make([]string, 17)},
+	} {
+		if err := rules.Check(true); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: %v", rules, err)
+		}
+	}
+	if (Rules{VLAN: 20}).Check(false) == nil {
+		t.Error("a card without a tap has a VLAN")
+	}
+}

@@ -1,0 +1,71 @@
+package plug
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"vmctl/vm"
+)
+
+func running() vm.Spec {
+	return vm.Spec{
+		Name: "web", UUID: "1b4e28ba-2fa1-11d2-883f-0016d3cca427", CPU: "qemu64", CPUs: 2, Memory: 128 * vm.MiB, Accel: vm.AccelKVM, Hotplug: new(true),
+		Disks: []vm.Disk{{Name: "system", Format: "raw", Bus: vm.BusVirtio}},
+		NICs:  []vm.NIC{{Type: vm.NICBridge, Bridge: "br0", MAC: "52:54:00:00:00:01"}},
+	}
+}
+
+// TestDisksKeepTheirPlaces whatever comes and goes beside them: a peer starts the machine from its spec alone.
+func TestDisksKeepTheirPlaces(t *testing.T) {
+	random, s, places := rand.New(rand.NewPCG(1, 2)), running(), map[string]int{"system": 0}
+	for n := range 500 {
+		was := s
+		if len(s.Disks) == 12 || len(s.Disks) > 1 && random.IntN(2) == 0 {
+			s = Disks(s, 1+random.IntN(len(s.Disks)-1))
+		} else {
+			s = Disks(s, -1, vm.Disk{Name: fmt.Sprint("d", n), Format: "raw", Bus: vm.BusVirtio, Removable: true})
+			places[fmt.Sprint("d", n)] = s.DiskNumber(len(s.Disks) - 1)
+		}
+		taken := map[int]bool{}
+		for i, d := range s.Disks {
+			at := s.DiskNumber(i)
+			if at != places[d.Name] || taken[at] || at >= 12 {
+				t.Fatalf("step %d: %s is at %d, and was at %d: %+v", n, d.Name, at, places[d.Name], s.Disks)
+			}
+			taken[at] = true
+		}
+		if why := NeedsRestart(was, s); why != "" {
+			t.Fatalf("step %d: %s", n, why)
+		}
+	}
+}
+
+func TestNeedsRestart(t *testing.T) {
+	roomy := func(s *vm.Spec) { s.MaxCPUs, s.MaxMemory = 4, 256*vm.MiB }
+	for _, test := range []struct {
+		want       string
+		is, become func(*vm.Spec)
+	}{
+		{"", roomy, func(s *vm.Spec) { s.CPUs, s.Memory = 4, 192*vm.MiB }},
+		{"", roomy, func(s *vm.Spec) { s.CPUs = 1 }},
+		{"--max-cpus", nil, func(s *vm.Spec) { s.CPUs = 4 }},
+		{"--max-memory", nil, func(s *vm.Spec) { s.Memory *= 2 }},
+		{"emulated CPU", func(s *vm.Spec) { roomy(s); s.Accel = vm.AccelTCG }, func(s *vm.Spec) { s.CPUs = 1 }},
+		{"--hotplug", func(s *vm.Spec) { s.Hotplug = nil }, func(s *vm.Spec) { s.NICs = nil }},
+		{"disk system is not removable", nil, func(s *vm.Spec) { *s = Disks(*s, 0) }},
+		{"can change in this way only", nil, func(s *vm.Spec) { s.NICs = []vm.NIC{{Type: vm.NICBridge, Bridge: "br1", MAC: s.NICs[0].MAC}} }},
+		{"this part of its hardware", nil, func(s *vm.Spec) { s.CPU = "max" }},
+	} {
+		from := running()
+		if test.is != nil {
+			test.is(&from)
+		}
+		to := from
+		test.become(&to)
+		if got := NeedsRestart(from, to); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
+			t.Errorf("%q, want %q", got, test.want)
+		}
+	}
+}
