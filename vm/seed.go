@@ -34,7 +34,11 @@ func WriteSeed(s Spec, l Layout) (err error) {
 	if err != nil {
 		return fmt.Errorf("write the disk for cloud-init: %w", err)
 	}
-	file, err := os.OpenFile(l.Seed(), os.O_CREATE|os.O_WRONLY, 0o600)
+	// With fs.protected_regular, as Debian has it, not even root opens a jail's file with O_CREATE.
+	file, err := os.OpenFile(l.Seed(), os.O_WRONLY, 0)
+	if errors.Is(err, os.ErrNotExist) {
+		file, err = os.OpenFile(l.Seed(), os.O_CREATE|os.O_WRONLY, 0o600)
+	}
 	if err != nil {
 		return fmt.Errorf("write the disk for cloud-init: %w", err)
 	}
