@@ -22,7 +22,7 @@ func FirewallAdvice(bridge string) string {
 // callsFirewall says whether the host's firewall sees what only crosses a bridge.
 const callsFirewall = "/proc/sys/net/bridge/bridge-nf-call-iptables"
 
-// Walled are the bridges of this host with a network card that no connection crosses: the
+// Walled are the bridges of this host with a network card, and the networks of guests, that no connection crosses: the
 // firewall sees what does, forwards nothing by default, and has no rule that might let a new
 // one through. Docker and ufw leave hosts so. A bridge for which a rule might accept anything
 // but a ping is not among them, for rules are read, not played.
@@ -55,7 +55,7 @@ func Walled() ([]string, error) {
 	var walled []string
 	for _, link := range links {
 		bridge := link.Attrs()
-		if link.Type() != "bridge" || !slices.ContainsFunc(links, func(port netlink.Link) bool {
+		if link.Type() != "bridge" || !isPrivate(bridge.Name) && !slices.ContainsFunc(links, func(port netlink.Link) bool {
 			_, tap := port.(*netlink.Tuntap)
 			return !tap && port.Attrs().MasterIndex == bridge.Index
 		}) {

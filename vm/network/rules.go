@@ -97,15 +97,28 @@ func (r Rules) Apply(tap string) error {
 	if err = errors.Join(err, wrong, bad); err == nil {
 		err = errors.Join(hang(link, netlink.HANDLE_MIN_INGRESS, r.fromGuest(mac, sources)), hang(link, netlink.HANDLE_MIN_EGRESS, r.toGuest()))
 	}
-	if err == nil && r.VLAN != 0 {
-		if err = netlink.BridgeVlanAdd(link, uint16(r.VLAN), false, false, false, true); errors.Is(err, unix.EOPNOTSUPP) {
-			err = nil // no bridge of this kernel looks at tags
-		}
+	if err == nil {
+		err = r.Enter(tap)
 	}
 	if err != nil {
 		return fmt.Errorf("filter what passes tap %s: %w; a card with filter=off, and without vlan and ip, needs no filter", tap, err)
 	}
 	return nil
+}
+
+// Enter has the bridge pass the card's VLAN at its tap. A bridge forgets that when the tap leaves it.
+func (r Rules) Enter(tap string) error {
+	if r.VLAN == 0 {
+		return nil
+	}
+	link, err := netlink.LinkByName(tap)
+	if err == nil {
+		err = netlink.BridgeVlanAdd(link, uint16(r.VLAN), false, false, false, true)
+	}
+	if errors.Is(err, unix.EOPNOTSUPP) {
+		return nil // no bridge of this kernel looks at tags
+	}
+	return err
 }
 
 func hooks(link netlink.Link) error {
