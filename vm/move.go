@@ -12,7 +12,7 @@ var ErrClosed = qmp.ErrClosed
 
 func (m *Machine) disk(i int) blocks.Disk {
 	d := m.Spec().Disks[i]
-	return blocks.Disk{Monitor: m.monitor, Number: m.Spec().DiskNumber(i), Name: d.Name, Preallocated: d.Preallocate}
+	return blocks.Disk{Monitor: m.monitor, Number: m.Spec().DiskNumber(i), Name: d.Name, Preallocated: d.Preallocate, Device: m.Spec().DiskDevice(i), Limits: m.Spec().Limits}
 }
 
 // CopyDisk copies a disk of the running guest to a file that is there, empty and as large,

@@ -13,6 +13,18 @@ func (s Spec) DiskNumber(i int) int { return either(s.Disks[i].Slot, i+1) - 1 }
 // NICNumber: see DiskNumber.
 func (s Spec) NICNumber(i int) int { return either(s.NICs[i].Slot, i+1) - 1 }
 
+// DiskDevice is what QEMU throttles the i-th disk by; empty: it is on the board.
+func (s Spec) DiskDevice(i int) string {
+	switch id := fmt.Sprint("vd", s.DiskNumber(i)); {
+	case s.Disks[i].OnBoard():
+		return ""
+	case s.Disks[i].Bus == BusSATA:
+		return id
+	default:
+		return "/machine/peripheral/" + id + "/virtio-backend"
+	}
+}
+
 func (s Spec) diskNumbers() (numbers []int) {
 	for i := range s.Disks {
 		numbers = append(numbers, s.DiskNumber(i))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/limits"
 	"vmctl/vm/qmp"
 )
 
@@ -18,6 +19,9 @@ type Disk struct {
 	Name    string // under which it is exported, if it is
 	// Preallocated: its space is taken, and what the guest discards is not given back.
 	Preallocated bool
+	// Device is what QEMU throttles it by; empty: it cannot.
+	Device string
+	Limits limits.Limits // of all of the guest's disks
 }
 
 // Names of what a move needs beside the nodes of the new file.
@@ -199,10 +203,11 @@ func (d Disk) common(options object) object {
 
 // slow bounds how many chunks the guest writes to the disk in a second; 0: it does not.
 func (d Disk) slow(ctx context.Context, rate int64) error {
-	bound := object{
-		"id": fmt.Sprintf("/machine/peripheral/vd%d/virtio-backend", d.Number), "iops_wr": rate,
-		"bps": 0, "bps_rd": 0, "bps_wr": 0, "iops": 0, "iops_rd": 0,
+	if d.Device == "" {
+		return nil
 	}
+	bound := d.Limits.Throttling(d.Device)
+	bound["iops_wr"] = rate
 	if rate != 0 {
 		bound["iops_size"] = chunk // a longer write counts as several
 	}

@@ -106,7 +106,7 @@ func TestMove(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	d := Disk{Monitor: b.qemu, Name: "disk"}
+	d := Disk{Monitor: b.qemu, Name: "disk", Device: device}
 	for n, format := range []string{"qcow2", "raw", "raw", "qcow2"} {
 		b.write()
 		from, to := b.record, filepath.Join(b.dir, fmt.Sprintf("%d, \"x\".%s", n, format))
@@ -161,11 +161,11 @@ func TestCutAnywhere(t *testing.T) {
 		b.write()
 		was, to := b.record, filepath.Join(b.dir, fmt.Sprintf("%d.raw", commands))
 		b.make(to, "raw")
-		_, err := b.move(Disk{Monitor: &dying{b.qemu, commands}}, to, "raw")
+		_, err := b.move(Disk{Monitor: &dying{b.qemu, commands}, Device: device}, to, "raw")
 		if err != nil && !errors.Is(err, errDead) {
 			t.Fatalf("after %d commands: %v", commands, err)
 		}
-		if is, _, err := (Disk{Monitor: b.qemu}).Settle(t.Context(), b.record); err != nil || is != b.record {
+		if is, _, err := (Disk{Monitor: b.qemu, Device: device}).Settle(t.Context(), b.record); err != nil || is != b.record {
 			t.Fatalf("cut after %d commands: in %s, not %s: %v", commands, is, b.record, err)
 		}
 		b.write()
@@ -195,7 +195,7 @@ func TestRunningGuestKeepsItsFile(t *testing.T) {
 	b.write()
 	to := filepath.Join(b.dir, "to.raw")
 	b.make(to, "raw")
-	d := Disk{Monitor: b.qemu}
+	d := Disk{Monitor: b.qemu, Device: device}
 	if err := errors.Join(d.Copy(t.Context(), to, "raw", func(int64, int64) {}), d.Finish(t.Context()), d.slow(t.Context(), leastRate)); err != nil {
 		t.Fatal(err)
 	}
@@ -210,3 +210,5 @@ func TestRunningGuestKeepsItsFile(t *testing.T) {
 	}
 	b.holds("after it went on")
 }
+
+const device = "/machine/peripheral/vd0/virtio-backend"

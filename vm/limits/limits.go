@@ -42,10 +42,18 @@ func (l Limits) Check(needs size.Size, otherCard bool) (problems []string) {
 // Throttle has these devices of a QEMU share the limits of disks.
 func (l Limits) Throttle(ctx context.Context, monitor qmp.Executor, devices []string) error {
 	for _, id := range devices {
-		args := map[string]any{"id": id, "group": "disks", "bps": 0, "bps_rd": int64(l.IORead), "bps_wr": int64(l.IOWrite), "iops": 0, "iops_rd": 0, "iops_wr": 0}
-		if err := monitor.Execute(ctx, "block_set_io_throttle", args, nil); err != nil {
+		if err := monitor.Execute(ctx, "block_set_io_throttle", l.Throttling(id), nil); err != nil {
 			return fmt.Errorf("limit its disks: %w", err)
 		}
 	}
 	return nil
+}
+
+// Throttling is what QEMU is told of one of them.
+func (l Limits) Throttling(device string) map[string]any {
+	args := map[string]any{"id": device, "bps": 0, "bps_rd": int64(l.IORead), "bps_wr": int64(l.IOWrite), "iops": 0, "iops_rd": 0, "iops_wr": 0}
+	if l.IORead+l.IOWrite != 0 {
+		args["group"] = "disks"
+	}
+	return args
 }

@@ -3,7 +3,6 @@ package plug
 import (
 	"context"
 	"errors"
-	"fmt"
 	"reflect"
 
 	"vmctl/vm"
@@ -19,11 +18,9 @@ func Limit(ctx context.Context, m *vm.Machine, before, s vm.Spec) (err error) {
 	}
 	if l.IORead+l.IOWrite+was.IORead+was.IOWrite != 0 {
 		var disks []string
-		for i, d := range s.Disks {
-			if id := fmt.Sprint("vd", s.DiskNumber(i)); d.Bus == vm.BusSATA {
-				disks = append(disks, id)
-			} else if !d.OnBoard() {
-				disks = append(disks, "/machine/peripheral/"+id+"/virtio-backend")
+		for i := range s.Disks {
+			if device := s.DiskDevice(i); device != "" {
+				disks = append(disks, device)
 			}
 		}
 		err = errors.Join(err, l.Throttle(ctx, m.Monitor(), disks))
