@@ -14,6 +14,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
+	"vmctl/vm/plug"
 )
 
 // view is a guest as this node sees it.
@@ -22,7 +23,7 @@ func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
 	spec := now.Record.Spec
 	v := api.VM{
 		Name: spec.Name, UUID: g.ID, State: string(vm.StateStopped), Reason: now.Failure, Owner: string(now.Owner), Epoch: now.Epoch,
-		Node: c.Node, Run: now.Wanted(), Home: spec.Recovery.Home, CPUs: spec.CPUs, Memory: spec.Memory.String(), Spec: spec,
+		Node: c.Node, Run: now.Wanted(), Home: spec.Recovery.Home, CPUs: spec.CPUs, Memory: spec.Memory.String(), Spec: plug.Spelled(spec),
 		Protection: api.Protection{Level: spec.Protection.Level, IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
 		SerialLog: g.Layout.SerialLog(), Restarts: len(now.Restarts), Kept: c.keptView(g), Promote: promotion(ctx, c, g), Filling: viewFilling(now),

@@ -29,6 +29,17 @@ func Filtered(n vm.NIC) vm.NIC {
 	return n
 }
 
+// Spelled says where a guest lacks what Equip gives, so that another one can be made of its spec.
+func Spelled(s vm.Spec) vm.Spec {
+	s.NICs = slices.Clone(s.NICs)
+	for i, n := range s.NICs {
+		if s.Plugs() && n.Type == vm.NICBridge && n.Filter == "" && len(n.IP) == 0 {
+			s.NICs[i].Filter = network.FilterOff
+		}
+	}
+	return s
+}
+
 // Inherit has cards that replace others keep their place, and their filter unless they say otherwise.
 func Inherit(from, to vm.Spec) vm.Spec {
 	if reflect.DeepEqual(from.NICs, to.NICs) {
@@ -94,6 +105,9 @@ func Disks(s vm.Spec, i int, more ...vm.Disk) vm.Spec {
 
 // NICs is the same for cards.
 func NICs(s vm.Spec, i int, more ...vm.NIC) vm.Spec {
+	if i >= 0 {
+		s.CloudInit = s.CloudInit.WithoutCard(i)
+	}
 	s.NICs = edit(s.NICs, func(n *vm.NIC) *int { return &n.Slot }, i, more...)
 	return s
 }

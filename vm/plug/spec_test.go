@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"vmctl/vm"
+	"vmctl/vm/seed"
 )
 
 func running() vm.Spec {
@@ -67,5 +68,22 @@ func TestNeedsRestart(t *testing.T) {
 		if got := NeedsRestart(from, to); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
 			t.Errorf("%q, want %q", got, test.want)
 		}
+	}
+}
+
+func TestCardTakesItsAddressAlong(t *testing.T) {
+	s := NICs(running(), -1, vm.NIC{Network: "back"})
+	s.CloudInit = &seed.CloudInit{IP: []string{"10.0.0.5/24", "10.1.0.5/24"}, Gateway: "10.0.0.1"}
+	if c := NICs(s, 0).CloudInit; fmt.Sprint(c.IP) != "[10.1.0.5/24]" || c.Gateway != "" {
+		t.Errorf("without the first: %+v", c)
+	}
+	if c := NICs(s, 1).CloudInit; fmt.Sprint(c.IP) != "[10.0.0.5/24]" || c.Gateway != "10.0.0.1" {
+		t.Errorf("without the second: %+v", c)
+	}
+}
+
+func TestGuestOfASpelledSpecHasNoNewFilter(t *testing.T) {
+	if got := Equip(Spelled(running())).NICs[0].Filter; got != "off" {
+		t.Errorf("filter %q", got)
 	}
 }

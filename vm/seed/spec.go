@@ -1,6 +1,7 @@
 package seed
 
 import (
+	"net/netip"
 	"reflect"
 	"slices"
 	"strings"
@@ -66,6 +67,33 @@ func (c *CloudInit) After(before *CloudInit) *CloudInit {
 func (c *CloudInit) ForAnother() *CloudInit {
 	if c = c.Clone(); c != nil {
 		c.IP, c.Gateway, c.DNS, c.Revision = nil, "", nil, 0
+	}
+	return c
+}
+
+// WithoutCard is for a guest that loses its i-th card, and with it what only that one reaches.
+func (c *CloudInit) WithoutCard(i int) *CloudInit {
+	if c == nil || i >= len(c.IP) {
+		return c
+	}
+	c = c.Clone()
+	c.IP = slices.Delete(c.IP, i, i+1)
+	var nets []netip.Prefix
+	for i := range c.IP {
+		for _, text := range c.addresses(i) {
+			if net, err := netip.ParsePrefix(text); err == nil {
+				nets = append(nets, net)
+			}
+		}
+	}
+	c.Gateway = strings.Join(slices.DeleteFunc(strings.Split(c.Gateway, ","), func(text string) bool {
+		gateway, _ := netip.ParseAddr(text)
+		return !slices.ContainsFunc(nets, func(net netip.Prefix) bool {
+			return net.Contains(gateway) || net.Addr().Is6() && gateway.IsLinkLocalUnicast()
+		})
+	}), ",")
+	if len(nets) == 0 {
+		c.DNS = nil
 	}
 	return c
 }
