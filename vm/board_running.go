@@ -24,6 +24,9 @@ func prepareTPM(ctx context.Context, r Request) error {
 		return r.Layout.TPM().Empty()
 	}
 	file := r.Layout.Disk(r.Spec.Disks[i], r.Options.Replica)
+	if err := disk.Alone(file.Path, file.Format, r.Layout.Backing(), r.Spec.Disks[i].Name); err != nil {
+		return err
+	}
 	content, err := disk.Tool{Path: r.Host.QEMUImg}.Content(ctx, file.Path, file.Format, r.Layout.Runtime)
 	if err != nil {
 		return err

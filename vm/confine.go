@@ -13,7 +13,7 @@ import (
 )
 
 // jailOf is what the QEMU of a start may reach; nil: anything.
-func jailOf(ctx context.Context, p Platform, r Request) (*jail.Jail, error) {
+func jailOf(p Platform, r Request) (*jail.Jail, error) {
 	if !p.Jail {
 		return nil, nil
 	}
@@ -38,7 +38,9 @@ func jailOf(ctx context.Context, p Platform, r Request) (*jail.Jail, error) {
 		if file := l.Disk(d, r.Options.Replica); file.Path != d.Path {
 			j.Own = append(j.Own, file.Path)
 		} else {
-			j.Lend(d.Path, disk.Tool{Path: r.Host.QEMUImg}.Bases(ctx, d.Path, d.Format, r.UsedDisks))
+			needs, failed := disk.NeedsOf(d.Path, d.Format, r.UsedDisks)
+			j.Lend(d.Path, needs)
+			err = cmp.Or(err, failed)
 		}
 	}
 	for _, n := range s.NICs {
@@ -49,6 +51,15 @@ func jailOf(ctx context.Context, p Platform, r Request) (*jail.Jail, error) {
 		}
 	}
 	return j, err
+}
+
+// lent says whether a file is a disk of the user's own, and what that needs.
+func lent(s Spec, path string) (needs disk.Needs, is bool, err error) {
+	i := slices.IndexFunc(s.Disks, func(d Disk) bool { return d.Path == path })
+	if i >= 0 {
+		needs, err = disk.NeedsOf(path, s.Disks[i].Format, nil) // who adds it has compared them with other guests' disks
+	}
+	return needs, i >= 0, err
 }
 
 // confined is the monitor of a QEMU that may be in a jail.

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 	"time"
 
+	"vmctl/vm/disk"
 	"vmctl/vm/feed"
 	"vmctl/vm/jail"
 	"vmctl/vm/life"
@@ -66,9 +66,7 @@ func Found(p Platform, s Spec, l Layout, warden Guard) *Machine {
 
 // join speaks to QEMU, and follows it from here on.
 func (m *Machine) join(ctx context.Context, monitor Monitor) error {
-	m.monitor = confined{monitor, &jail.Door{PID: m.guard.PID(), Own: func(path string) bool {
-		return !slices.ContainsFunc(m.Spec().Disks, func(d Disk) bool { return d.Path == path })
-	}}}
+	m.monitor = confined{monitor, &jail.Door{PID: m.guard.PID(), Lent: func(path string) (disk.Needs, bool, error) { return lent(m.Spec(), path) }}}
 	// Events first, so that no change after the state was read is missed.
 	events, cancel := monitor.Events()
 	state, err := m.query(ctx)

@@ -87,7 +87,7 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 		}
 	}
 	launch := launchOf(r)
-	if launch.Jail, err = jailOf(ctx, p, r); err != nil {
+	if launch.Jail, err = jailOf(p, r); err != nil {
 		return nil, err
 	}
 	warden, err := p.Launch(ctx, launch)
@@ -231,6 +231,7 @@ func (p Platform) Rejoin(s Spec) (bridges []string, err error) {
 		joined, failed := p.Network.Rejoin(s.TapName(i), nic.Bridge)
 		if joined {
 			bridges = append(bridges, nic.Bridge)
+			failed = nic.Rules().Enter(s.TapName(i))
 		}
 		if failed != nil {
 			err = errors.Join(err, fmt.Errorf("nic %d: %w", i, failed))

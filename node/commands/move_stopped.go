@@ -177,7 +177,8 @@ func (o *move) room(ctx context.Context, free int64) string {
 	}
 	o.takes = 0
 	for _, d := range o.guest.Spec().Disks {
-		info, err := (disk.Tool{Path: o.Commands.Host.QEMUImg}).Info(ctx, o.guest.Disk(d).Path)
+		file := o.guest.Disk(d)
+		info, err := (disk.Tool{Path: o.Commands.Host.QEMUImg}).InfoOf(ctx, file.Path, file.Format)
 		if err != nil {
 			return err.Error()
 		}

@@ -126,3 +126,38 @@ func TestQEMUTakenOver(t *testing.T) {
 		t.Error(events)
 	}
 }
+
+// TestDisksThatNameFiles: a user's disk has its base, also when it comes later; a header that a QEMU could have
+// written leads root to no other guest's disk.
+func TestDisksThatNameFiles(t *testing.T) {
+	s := shell{strangers: strangersWithoutPower(t)}
+	s.must(s.host.PowerOn(t.Context()))
+	s.sh("qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 over; chmod 600 base over")
+	s.vmctl("vm", "create", "one", "--memory", "32M", "--disk", "1M", "--start")
+	s.vmctl("vm", "disk", "add", "one", "format=qcow2,path="+s.dir+"/over")
+	s.vmctl("vm", "create", "two", "--memory", "32M", "--disk", "1M,format=qcow2")
+	disks := s.host.StateDir() + "/guests/*/disks/disk0"
+	s.sh("qemu-img rebase -u -F raw -b " + disks + ".raw " + disks + ".qcow2")
+	const refusal = "names a file that the guest may not have"
+	s.refuses(refusal, "export", "two", s.dir+"/two.vmctl")
+	s.refuses(refusal, "vm", "disk", "move", "two", "disk0", s.dir, "--format", "raw")
+	s.refuses(refusal, "vm", "disk", "resize", "two", "disk0", "2M")
+}
+
+// TestDiskMovesWithItsLimits, on any bus, and again.
+func TestDiskMovesWithItsLimits(t *testing.T) {
+	s := shell{strangers: strangersWithoutPower(t)}
+	s.must(s.host.PowerOn(t.Context()))
+	g := s.guest(s.host, "hog", "10.77.0.61", "--disk", "8M", "--disk", "1M,bus=sata", "--io-write", "1M")
+	s.sh("mkdir here there")
+	for _, dir := range []string{"/here", "/there"} {
+		s.vmctl("vm", "disk", "move", "hog", "disk0", s.dir+dir)
+		s.vmctl("vm", "disk", "move", "hog", "disk1", s.dir+dir)
+	}
+	s.sh("rmdir here")
+	began := time.Now()
+	s.must(g.Says(t.Context(), "dd if=/dev/zero of=/dev/vda bs=64k count=48 oflag=direct 2>&-; echo $?", "0"))
+	if took := time.Since(began); took < 2500*time.Millisecond {
+		t.Errorf("it writes 3 MiB in %v", took)
+	}
+}

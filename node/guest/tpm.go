@@ -24,6 +24,9 @@ func keepTPM(ctx context.Context, g *Guest, m *state.Machine) {
 		return
 	}
 	read := func() ([]byte, error) {
+		if err := g.host.Runner.Vet(g.Guest, disks[i]); err != nil {
+			return nil, err
+		}
 		file := g.Disk(disks[i])
 		return disk.Tool{Path: g.host.Runner.Host.QEMUImg}.Content(ctx, file.Path, file.Format, g.Layout.Runtime)
 	}

@@ -11,7 +11,6 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/snapshot/wire"
-	"vmctl/vm/disk"
 )
 
 // growAnswer bounds what QEMU and the file system take.
@@ -108,7 +107,7 @@ func (s *Side) Sizes(ctx context.Context) ([]records.DiskSize, error) {
 	}
 	var sizes []records.DiskSize
 	for _, d := range s.guest.Spec().Disks {
-		info, err := (disk.Tool{Path: s.host.Runner.Host.QEMUImg}).Info(ctx, s.guest.Disk(d).Path)
+		info, err := s.host.Runner.Inspect(ctx, s.guest, d)
 		if err != nil {
 			return nil, err
 		}

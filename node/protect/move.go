@@ -151,6 +151,11 @@ func (s *Moves) create(ctx context.Context, r Relocation, image string) error {
 		return err
 	}
 	d := s.guest.Spec().Disks[r.Disk]
+	if image != "" {
+		if err := s.side.host.Runner.Vet(s.guest, d); err != nil {
+			return err
+		}
+	}
 	return disk.Tool{Path: s.side.host.Runner.Host.QEMUImg}.Create(ctx, disk.Request{
 		Path: r.To.Path, Format: r.To.Format, Size: r.Size, Preallocate: d.Preallocate,
 		Image: image, ImageFormat: s.guest.Disk(d).Format, ImageShared: true,

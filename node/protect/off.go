@@ -63,11 +63,11 @@ func (s *Side) copyDisks(ctx context.Context, sizes []records.DiskSize, tell fun
 	}
 	defer os.RemoveAll(dir)
 	for i, d := range sizes {
-		file := s.guest.Disk(s.guest.Spec().Disks[i])
+		of := s.guest.Spec().Disks[i]
 		socket := filepath.Join(dir, strconv.Itoa(i))
 		options.Disks = append(options.Disks, replicator.Disk{
 			Name: d.Name, Size: d.Size,
-			Source: func(ctx context.Context) (replicator.Source, error) { return s.show(ctx, file, socket, false) },
+			Source: func(ctx context.Context) (replicator.Source, error) { return s.show(ctx, of, socket, false) },
 		})
 	}
 	copier, err := replicator.New(options, s.guest.Log)
@@ -131,7 +131,11 @@ type shown struct {
 func (s shown) Close() error { return errors.Join(s.Client.Close(), <-s.ended) }
 
 // show opens a disk for reading, whatever its format. shared: the guest may be started.
-func (s *Side) show(ctx context.Context, file vm.DiskFile, socket string, shared bool) (opened shown, err error) {
+func (s *Side) show(ctx context.Context, d vm.Disk, socket string, shared bool) (opened shown, err error) {
+	if err := s.host.Runner.Vet(s.guest, d); err != nil {
+		return opened, err
+	}
+	file := s.guest.Disk(d)
 	if err := os.Remove(socket); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return opened, err
 	}

@@ -177,8 +177,7 @@ func (i *Instant) Changes(ctx context.Context) error {
 // Disk opens the i-th disk as it was.
 func (i *Instant) Disk(ctx context.Context, number int) (shown snapshot.Shown, err error) {
 	if i.machine == nil {
-		file := i.of.guest.Disk(i.of.guest.Spec().Disks[number])
-		opened, err := i.of.side.show(ctx, file, filepath.Join(i.dir, strconv.Itoa(number)), true)
+		opened, err := i.of.side.show(ctx, i.of.guest.Spec().Disks[number], filepath.Join(i.dir, strconv.Itoa(number)), true)
 		return snapshot.Shown{View: opened.Client}, err
 	}
 	socket := run.ExportSocket(i.of.guest.Layout)

@@ -20,8 +20,8 @@ import (
 //   - no huge pages, whose one bit is split and collapsed by the kernel;
 //   - QEMU has the file in exactly one mapping.
 //
-// A balloon and free-page reporting punch holes that look clean once they are
-// read again; vmctl's guests have neither, and the audit would see it.
+// A balloon punches holes that look clean once they are read again. A guest relies on nothing
+// in them, and when the audit sees one, all memory is compared.
 func (t *Tracker) Allowed() error {
 	area, err := t.area()
 	if err != nil {

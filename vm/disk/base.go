@@ -21,17 +21,18 @@ const (
 // Base has a new, empty qcow2 image read from an export of an NBD server what nobody has
 // written to it. The server need not be there yet.
 func (t Tool) Base(ctx context.Context, path, socket, export string) error {
-	base, err := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{
-		"driver": "nbd", "export": export, "reconnect-delay": patience, "open-timeout": openPatience,
-		"server": map[string]string{"type": "unix", "path": socket},
-	}})
-	if err != nil {
-		return fmt.Errorf("base %s on an export: %w", path, err)
-	}
-	if _, _, err := t.run(ctx, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", "json:"+string(base), path); err != nil {
+	if _, _, err := t.run(ctx, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", exportName(socket, export), path); err != nil {
 		return fmt.Errorf("base %s on an export: %w", path, err)
 	}
 	return Sync(path)
+}
+
+func exportName(socket, export string) string {
+	name, _ := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{ // of texts and numbers
+		"driver": "nbd", "export": export, "reconnect-delay": patience, "open-timeout": openPatience,
+		"server": map[string]string{"type": "unix", "path": socket},
+	}})
+	return "json:" + string(name)
 }
 
 // mostZeroed is how much qemu-io takes in one command.

@@ -145,7 +145,7 @@ func sizeRaw(r Request, file *os.File) error {
 }
 
 func (t Tool) copyImage(ctx context.Context, r Request, file *os.File) error {
-	source, err := t.Info(ctx, r.Image)
+	source, err := t.InfoOf(ctx, r.Image, r.ImageFormat)
 	if err != nil {
 		return err
 	}

@@ -25,9 +25,17 @@ type Info struct {
 }
 
 // Info reads an image, also one that a guest has open.
-func (t Tool) Info(ctx context.Context, path string) (Info, error) {
+func (t Tool) Info(ctx context.Context, path string) (Info, error) { return t.InfoOf(ctx, path, "") }
+
+// InfoOf is Info of a file whose format is known, as that of a guest's disk must be: the guest may
+// have written what looks like another.
+func (t Tool) InfoOf(ctx context.Context, path, format string) (Info, error) {
 	// "file:" keeps a name with a colon from being read as a protocol.
-	output, _, err := t.run(ctx, "info", "-U", "--output=json", "file:"+path)
+	args := []string{"info", "-U", "--output=json", "file:" + path}
+	if format != "" {
+		args = append(args, "-f", format)
+	}
+	output, _, err := t.run(ctx, args...)
 	if err != nil && ctx.Err() == nil && isCut(err) {
 		first, _, _ := strings.Cut(err.Error(), "\n")
 		return Info{}, fmt.Errorf("inspect %s: %w (%s)", path, errIncomplete, first)
@@ -92,7 +100,7 @@ func (t Tool) Grow(ctx context.Context, path, format string, size int64, preallo
 	if err := checkFormat(format); err != nil {
 		return fmt.Errorf("grow %s: %w", path, err)
 	}
-	info, err := t.Info(ctx, path)
+	info, err := t.InfoOf(ctx, path, format)
 	if err != nil {
 		return fmt.Errorf("grow disk: %w", err)
 	}

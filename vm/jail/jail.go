@@ -10,6 +10,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/disk"
 )
 
 // ErrImpossible says that this host cannot confine the program.
@@ -29,15 +31,11 @@ type Jail struct {
 	Faults   bool `json:"faults"`    // it may handle the kernel's page faults, for memory that follows a guest
 }
 
-// Lend adds a disk of somebody else's, and the files that it is based on. A prisoner may have
-// written their names: it gets rights only to those beside the disk.
-func (j *Jail) Lend(disk string, bases []string) {
-	j.Lent = append(j.Lent, disk)
-	for _, base := range bases {
-		switch info, err := os.Stat(base); {
-		case err != nil || !info.Mode().IsRegular() || !reachable(base):
-		case filepath.Dir(base) == filepath.Dir(disk) && lend(base, j.User, mayRead) != nil:
-		default:
+// Lend adds a disk of somebody else's, and the files that it needs.
+func (j *Jail) Lend(path string, needs disk.Needs) {
+	j.Lent = append(append(j.Lent, path), needs.Data...)
+	for _, base := range needs.Bases {
+		if reachable(base) && (!disk.Beside(base, path) || lend(base, j.User, mayRead) == nil) {
 			j.Shown = append(j.Shown, base)
 		}
 	}
@@ -112,8 +110,12 @@ func impossible(err error) error {
 	return fmt.Errorf("confine it: %w", err)
 }
 
-// give lets the user have the files.
-func (j *Jail) give() (err error) {
+// give lets the user have the files and the sockets.
+func (j *Jail) give() error {
+	return errors.Join(j.giveFiles(), os.Chown(j.Sockets, 0, j.User), os.Chmod(j.Sockets, os.ModeSticky|0o770))
+}
+
+func (j *Jail) giveFiles() (err error) {
 	for _, path := range j.Own {
 		err = errors.Join(err, own(path, j.User))
 		inside, _ := os.ReadDir(path)
@@ -124,5 +126,5 @@ func (j *Jail) give() (err error) {
 	for _, path := range j.Lent {
 		err = errors.Join(err, lend(path, j.User, mayRead|mayWrite))
 	}
-	return errors.Join(err, os.Chown(j.Sockets, 0, j.User), os.Chmod(j.Sockets, os.ModeSticky|0o770))
+	return err
 }

@@ -13,6 +13,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/disk"
 )
 
 // Executor is a QEMU's monitor.
@@ -23,8 +25,8 @@ type Executor interface {
 // Door lets files in and out of the jail of a QEMU that runs, as commands name them.
 type Door struct {
 	PID int
-	// Own says whether a file may change its owner.
-	Own func(path string) bool
+	// Lent says whether a file is a disk that keeps its owner, and what that needs.
+	Lent func(path string) (needs disk.Needs, lent bool, err error)
 
 	mu sync.Mutex // a file that has come in is opened before anybody tidies
 }
@@ -58,14 +60,24 @@ func (d *Door) Execute(ctx context.Context, qemu Executor, command string, args,
 }
 
 func (d *Door) admit(path string, user int) (err error) {
-	if d.Own(path) {
-		err = own(path, user)
-	} else {
-		err = lend(path, user, mayRead|mayWrite)
-	}
-	if err != nil {
+	j := Jail{User: user}
+	if needs, lent, err := d.Lent(path); err != nil {
 		return err
+	} else if lent {
+		j.Lend(path, needs)
+	} else {
+		j.Own = []string{path}
 	}
+	err = j.giveFiles()
+	for _, path := range slices.Concat(j.Own, j.Lent, j.Shown) {
+		if err == nil {
+			err = d.show(path)
+		}
+	}
+	return err
+}
+
+func (d *Door) show(path string) error {
 	file, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return os.NewSyscallError("open_tree", err)

@@ -75,7 +75,8 @@ func (h *Hardware) make(ctx context.Context, g *guest.Guest, d vm.Disk, force bo
 		if other, err := disk.Conflict(d.Path, used); err != nil || other != "" {
 			return nil, cmp.Or(err, error(api.Errorf(api.Conflict, "add a disk to %s: %s is a disk of a guest already", g.Name(), d.Path)))
 		}
-		return warnings, nil
+		_, err = disk.NeedsOf(d.Path, alone.Disks[0].Format, used)
+		return warnings, err
 	}
 	if slices.Contains(used, file.Path) || slices.Contains(g.Now().Place.Unused, file.Path) {
 		return nil, api.Errorf(api.Conflict, "add a disk to %s: another of its disks has the file %s", g.Name(), file.Path).WithHint("Give it another name.")
