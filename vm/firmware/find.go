@@ -81,7 +81,7 @@ func Install(path string, secure bool) error {
 	if err = errors.Join(err, failed); err != nil {
 		return fmt.Errorf("read the host's UEFI firmware: %w", err)
 	}
-	whole := append(variables, code...)
+	whole := append(withLoaders(variables), code...)
 	if len(has) != 0 && len(has) != len(whole) {
 		return fmt.Errorf("the host's UEFI firmware has %d bytes, and the disk for it %d: leave that disk out of the spec", len(whole), len(has))
 	}

@@ -121,3 +121,16 @@ func TestInstaller(t *testing.T) {
 	d.shows("new", "Hostname:")
 	d.sh("ip netns exec " + d.SwitchNS() + " busybox ping -c1 -W20 " + lab.GuestAddr)
 }
+
+// TestImportWithUEFI: Debian installs its loader where only a variable of the old machine leads. The guest finds a disk that comes later.
+func TestImportWithUEFI(t *testing.T) {
+	d := newDesk(t)
+	d.sh("qemu-img convert " + image + ` old.raw; mmove -i old.raw@@1M ::EFI/BOOT/grubx64.efi ::EFI/debian; mdeltree -i old.raw@@1M ::EFI/BOOT
+		truncate -s 1M data.raw; printf 'name: old\nmemory: 384\nbios: ovmf\nboot: order=virtio1\nvirtio0: data.raw\nvirtio1: old.raw\n' >100.conf
+		mkdir root; mount -o loop,offset=17M old.raw root; touch root/etc/cloud/cloud-init.disabled
+		echo 'SUBSYSTEM=="block", ATTR{serial}=="later", RUN+="/bin/sh -c '"'echo it has come >/dev/ttyS0'"'"' >root/etc/udev/rules.d/99-later.rules; umount root`)
+	d.vmctl("import 100.conf --start")
+	d.shows("old", "login:")
+	d.vmctl("vm disk add old 8M,name=later")
+	d.shows("old", "it has come")
+}
