@@ -54,8 +54,8 @@ func smpArgument(s Spec) string {
 }
 
 func slotArguments(s Spec) (line []string) {
-	if s.Plugs() {
-		line = append(line, "-device", device("pci-bridge", "plugs", slotPlugs)+",chassis_nr=1,shpc=off")
+	if s.Plugs() { // firmware leaves no addresses to an empty bridge unless that asks for them
+		line = append(line, "-device", device("pci-bridge", "plugs", slotPlugs)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
 	}
 	if s.MaxMemory != 0 {
 		line = append(line, "-device", device("virtio-balloon-pci", "balloon0", slotBalloon))
@@ -71,7 +71,9 @@ func (s Spec) checkSlots(f *findings, h Host) {
 	if s.MaxCPUs != 0 && (s.MaxCPUs < s.CPUs || s.MaxCPUs > maxCPUs) {
 		f.add("max_cpus %d: use %d, which is cpus, to %d", s.MaxCPUs, s.CPUs, maxCPUs)
 	}
-	if s.MaxMemory != 0 && (s.MaxMemory < s.Memory || s.MaxMemory%MiB != 0 || h.Memory > 0 && s.MaxMemory > h.Memory) {
+	if s.MaxMemory != 0 && s.MaxMemory < s.Memory {
+		f.add("memory %v is more than max_memory, %v: raise that, too, while the guest is stopped", s.Memory, s.MaxMemory)
+	} else if s.MaxMemory != 0 && (s.MaxMemory%MiB != 0 || h.Memory > 0 && s.MaxMemory > h.Memory) {
 		f.add("max_memory %v: use a multiple of 1M from %v, which is memory, to what this host has", s.MaxMemory, s.Memory)
 	}
 	var taken []int
