@@ -40,7 +40,7 @@ func (s *Snapshots) Ahead(ctx context.Context, one snapshot.Snapshot, shelf *sna
 		spec.Restart.OnCrash = ""
 	}
 	if old {
-		spec.NICs = one.Spec.NICs
+		spec.NICs, spec.CloudInit = one.Spec.NICs, one.Spec.CloudInit
 	}
 	if free {
 		spec.UUID = one.VM

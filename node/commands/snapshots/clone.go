@@ -45,6 +45,12 @@ func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, opti
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
+	for i, nic := range spec.NICs {
+		if options.Memory && (nic.Filter != "" || len(nic.IP) > 0) {
+			spec.NICs[i].Filter, spec.NICs[i].IP = "", nil
+			work.Warnings = append(work.Warnings, fmt.Sprintf("card %d of %s has no filter: until the guest boots it sends with the MAC address of %s", i, options.Name, one.Spec.Name))
+		}
+	}
 	v, err := s.Commands.Create(ctx, spec, options.Force, s.filler(one, spec, &work, tell))
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
@@ -123,7 +129,9 @@ func cloned(ctx context.Context, one kept, name, dir string) (vm.Spec, error) {
 		spec.NICs[i].MAC = ""
 	}
 	for i, d := range one.Disks {
-		spec.Disks = append(spec.Disks, vm.Disk{Name: d.Name, Size: vm.Size(d.Size), Format: vm.FormatRaw, Preallocate: one.Spec.Disks[i].Preallocate, Bus: one.Spec.Disks[i].Bus})
+		own := one.Spec.Disks[i] // its place in the machine stays, or no state would load
+		own.Name, own.Size, own.Format, own.Path, own.Image = d.Name, vm.Size(d.Size), vm.FormatRaw, "", ""
+		spec.Disks = append(spec.Disks, own)
 	}
 	for part, path := range map[string]*string{snapshot.Kernel: &spec.Kernel, snapshot.Initrd: &spec.Initrd} {
 		if *path == "" {

@@ -29,7 +29,7 @@ func (s *Snapshots) Revive(ctx context.Context, id string, options api.RestoreOp
 		return work, err
 	}
 	v, err := s.make(ctx, one, name, options.Force, func(spec *vm.Spec) {
-		if spec.NICs = one.Spec.NICs; free {
+		if spec.NICs, spec.CloudInit = one.Spec.NICs, one.Spec.CloudInit; free {
 			spec.UUID = one.VM
 		}
 	}, &work, tell)
@@ -47,7 +47,9 @@ func (s *Snapshots) Revive(ctx context.Context, id string, options api.RestoreOp
 		if !free {
 			_, err = s.Commands.Act(ctx, v.UUID, api.Start, api.Option{Force: options.Force})
 		} else {
-			work.Resumed, err = s.GoOn(ctx, one.Snapshot, "")
+			if work.Resumed, err = s.GoOn(ctx, one.Snapshot, ""); err == nil && !work.Resumed {
+				work.Warnings = append(work.Warnings, fmt.Sprintf("%s has booted, for its memory cannot be used here: `vmctl events` says why", name))
+			}
 		}
 	}
 	if err != nil {
