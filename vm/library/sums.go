@@ -13,6 +13,8 @@ import (
 	"os"
 	"path"
 	"strings"
+
+	"vmctl/vm/text"
 )
 
 // checksum is what a file must have; none: sum is empty.
@@ -74,11 +76,11 @@ func (l *Library) published(ctx context.Context, u *url.URL) (c checksum, err er
 	for _, list := range []string{"SHA512SUMS", "SHA256SUMS", name + ".sha256", name + ".sha512", "CHECKSUM"} {
 		beside := *u
 		beside.Path, beside.RawPath, beside.RawQuery = path.Join(path.Dir(u.Path), list), "", ""
-		text, err := l.read(ctx, &beside)
+		sums, err := l.read(ctx, &beside)
 		if err != nil {
 			return c, err
 		}
-		if c = find(text, name); c.sum != "" {
+		if c = find(sums, name); c.sum != "" {
 			return c, nil
 		}
 	}
@@ -104,7 +106,7 @@ func (l *Library) read(ctx context.Context, u *url.URL) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("look for its checksum in %s: %w", path.Base(u.Path), err)
 	}
-	return string(data), nil
+	return string(text.UTF8(data)), nil
 }
 
 // find reads "SUM  name", "SUM *name" and "SHA256 (name) = SUM"; a list of one file may have the

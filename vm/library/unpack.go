@@ -78,8 +78,9 @@ func write(ctx context.Context, content io.Reader, path string) (err error) {
 	for size := int64(0); ; {
 		n, err := fill(content, block)
 		if n > 0 && bytes.Equal(block[:n], zeroes[:n]) {
-			_, failed := file.Seek(int64(n), io.SeekCurrent)
-			err = errors.Join(err, failed)
+			if _, err := file.Seek(int64(n), io.SeekCurrent); err != nil {
+				return err
+			}
 		} else if n > 0 {
 			if _, err := out.Write(block[:n]); err != nil {
 				return err
