@@ -1,8 +1,6 @@
 package seed
 
 import (
-	"encoding/base64"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -13,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
+	"golang.org/x/crypto/ssh"
 )
 
 // DHCP is the word for a card that asks for its address.
@@ -91,15 +90,12 @@ func (c *CloudInit) checkNetwork(cards int) (problems []string) {
 	if c.Gateway != "" {
 		for _, text := range strings.Split(c.Gateway, ",") {
 			gateway, err := netip.ParseAddr(text)
-			reaches := func(net netip.Prefix) bool {
-				return net.Contains(gateway) && net.Addr() != gateway || gateway.IsLinkLocalUnicast() && net.Addr().Is6()
-			}
 			switch {
 			case err != nil:
 				add("gateway %q is not an address such as 10.0.0.1", text)
 			case len(nets) == 0:
 				add("gateway %s: give the guest an address with ip, too", text)
-			case !slices.ContainsFunc(nets, reaches):
+			case !slices.ContainsFunc(nets, reaching(gateway)):
 				add("gateway %s cannot be reached from %s", text, strings.Join(c.IP, " and "))
 			}
 		}
@@ -119,17 +115,10 @@ func CheckKey(key string) error {
 	if !utf8.ValidString(key) || strings.ContainsFunc(key, unicode.IsControl) {
 		return fmt.Errorf("%.40q: a key is text on one line", key)
 	}
-	words := strings.Fields(key)
-	for i := 0; i+1 < len(words); i++ {
-		data, err := base64.StdEncoding.DecodeString(words[i+1])
-		if err != nil || len(data) < 4 {
-			continue
-		}
-		if n := binary.BigEndian.Uint32(data); int64(n) < int64(len(data)-4) && string(data[4:4+n]) == words[i] {
-			return nil
-		}
+	if _, _, _, _, err := ssh.ParseAuthorizedKey([]byte(key)); err == nil {
+		return nil
 	}
-	return fmt.Errorf("%.40q is not a public key such as `ssh-ed25519 AAAA... anna@desk`", key)
+	return fmt.Errorf("%.40q is not a public key such as `ssh-ed25519 AAAA... anna@desk`, or is cut off", key)
 }
 
 // beginnings are those by which cloud-init knows what it was given.

@@ -84,7 +84,7 @@ func (c *CloudInit) network(g Guest) string {
 			text += "      - type: " + kind + "\n        address: " + quoted(address) + "\n"
 			for at, word := range gateways {
 				gateway, err := netip.ParseAddr(word)
-				if err != nil || !net.Contains(gateway) && !(gateway.IsLinkLocalUnicast() && net.Addr().Is6()) {
+				if err != nil || !reaching(gateway)(net) {
 					continue
 				}
 				text += "        gateway: " + quoted(word) + "\n"

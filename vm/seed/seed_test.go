@@ -143,9 +143,10 @@ func TestCheck(t *testing.T) {
 		`user "Anna"`:                   {User: "Anna", Password: "$6$a$b"},
 		"user is missing":               {SSHKeys: []string{key}},
 		"cannot log in":                 {User: "anna"},
+		"or is cut off":                 {User: "anna", SSHKeys: []string{key[:60]}},
 		"is not a public key":           {User: "anna", SSHKeys: []string{"ssh-ed25519 AAAA"}},
 		"a key is text on one line":     {User: "anna", SSHKeys: []string{key + "\nruncmd: [reboot]"}},
-		"bytes together":                {User: "anna", SSHKeys: []string{key + strings.Repeat("x", MostText)}},
+		"bytes together":                {User: "anna", SSHKeys: []string{key + " " + strings.Repeat("x", MostText)}},
 		"begin with #cloud-config":      {UserData: "packages: [nginx]"},
 		"line 2":                        {UserData: "#cloud-config\na: [\n"},
 		"a mapping is expected":         {UserData: "#cloud-config\n- a\n"},
@@ -166,7 +167,7 @@ func TestCheck(t *testing.T) {
 	}
 	for _, good := range []*CloudInit{
 		nil, {}, {User: "root", SSHKeys: []string{`from="10.0.0.0/8",no-pty ` + key + " comment"}}, {User: "anna", UserData: "#cloud-config\n"},
-		{IP: []string{"10.0.0.4/31"}, Gateway: "10.0.0.5"}, {IP: []string{"", "fd00::5/64"}, Gateway: "fe80::1"}, {UserData: "## template: jinja\n#cloud-config\n{% x %}"},
+		{IP: []string{"10.0.0.5/32"}, Gateway: "192.0.2.1"}, {IP: []string{"10.0.0.4/31"}, Gateway: "10.0.0.5"}, {IP: []string{"", "fd00::5/64"}, Gateway: "fe80::1"}, {UserData: "## template: jinja\n#cloud-config\n{% x %}"},
 	} {
 		if problems := good.Check(2); problems != nil {
 			t.Errorf("%+v: %q", good, problems)

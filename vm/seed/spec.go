@@ -88,14 +88,20 @@ func (c *CloudInit) WithoutCard(i int) *CloudInit {
 	}
 	c.Gateway = strings.Join(slices.DeleteFunc(strings.Split(c.Gateway, ","), func(text string) bool {
 		gateway, _ := netip.ParseAddr(text)
-		return !slices.ContainsFunc(nets, func(net netip.Prefix) bool {
-			return net.Contains(gateway) || net.Addr().Is6() && gateway.IsLinkLocalUnicast()
-		})
+		return !slices.ContainsFunc(nets, reaching(gateway))
 	}), ",")
 	if len(nets) == 0 {
 		c.DNS = nil
 	}
 	return c
+}
+
+// reaching says whether an address can have that gateway. One that is alone in its network, as hosters
+// give them out, has it outside.
+func reaching(gateway netip.Addr) func(netip.Prefix) bool {
+	return func(net netip.Prefix) bool {
+		return net.Addr() != gateway && net.Addr().BitLen() == gateway.BitLen() && (net.Contains(gateway) || net.IsSingleIP() || net.Addr().Is6() && gateway.IsLinkLocalUnicast())
+	}
 }
 
 // addresses are those of card i.

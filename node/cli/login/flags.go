@@ -2,13 +2,17 @@ package login
 
 import (
 	"bufio"
+	"bytes"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"strings"
 
 	"github.com/urfave/cli/v2"
+	"golang.org/x/crypto/ssh"
 	"golang.org/x/term"
 
 	"vmctl/node/api"
@@ -92,6 +96,10 @@ func keysOf(from string) (keys []string, err error) {
 	if strings.Contains(string(data), "PRIVATE KEY-----") {
 		return nil, fmt.Errorf("%s is a private key, which stays with you: give the public one, %s.pub", from, from)
 	}
+	if strings.HasPrefix(string(data), "PuTTY-User-Key-File") {
+		return nil, fmt.Errorf("%s is a private key, which stays with you: give the file that PuTTYgen's \"Save public key\" writes", from)
+	}
+	data = savedByPuTTY.ReplaceAllFunc(data, func(block []byte) []byte { return oneLine(savedByPuTTY.FindSubmatch(block)[1]) })
 	for line := range strings.Lines(string(data)) {
 		if line = strings.TrimSpace(line); line == "" || strings.HasPrefix(line, "#") {
 			continue
@@ -105,6 +113,19 @@ func keysOf(from string) (keys []string, err error) {
 		return nil, fmt.Errorf("%s has no key", from)
 	}
 	return keys, nil
+}
+
+// savedByPuTTY is a key in the form of RFC 4716, behind its headers.
+var savedByPuTTY = regexp.MustCompile(`(?s)---- BEGIN SSH2 PUBLIC KEY ----.*?\n(AAAA[A-Za-z0-9+/=\s]+)---- END SSH2 PUBLIC KEY ----`)
+
+// oneLine is that key as OpenSSH has it, if it is one.
+func oneLine(encoded []byte) []byte {
+	data, _ := base64.StdEncoding.DecodeString(string(bytes.Join(bytes.Fields(encoded), nil)))
+	key, err := ssh.ParsePublicKey(data)
+	if err != nil {
+		return encoded
+	}
+	return ssh.MarshalAuthorizedKey(key)
 }
 
 // ask reads a password: a line, or what is typed twice without being shown.
