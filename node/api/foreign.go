@@ -28,6 +28,9 @@ type ForeignNIC struct {
 	Network string `json:"network"`          // there
 	MAC     string `json:"mac,omitempty"`    // empty: it gets one
 	Bridge  string `json:"bridge,omitempty"` // here; empty: it is behind the host's address
+	// Private is its network of guests alone, in place of both.
+	Private string `json:"private,omitempty"`
+	VLAN    int    `json:"vlan,omitempty"`
 }
 
 // More phases of an ExportWork.

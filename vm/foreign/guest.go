@@ -29,6 +29,7 @@ type Guest struct {
 	Firmware string // BIOS or UEFI; empty: not said
 	System   string // what runs in it, as it is called there
 	Disks    []Disk
+	Boot     int // the disk that it boots from
 	NICs     []NIC
 	// Left is what it has there and does not get here, a few words each.
 	Left []string
@@ -52,7 +53,13 @@ type Disk struct {
 type NIC struct {
 	MAC     string // of the form 52:54:00:12:34:56; empty: not said
 	Network string // as it is called there
+	VLAN    int    // 0: none
+	// Apart says that it leads to other guests alone, or nowhere.
+	Apart bool
 }
+
+// unplugged is a card whose cable is out.
+func unplugged(mac string) NIC { return NIC{MAC: mac, Network: "unplugged", Apart: true} }
 
 // Parse reads a description. Its file's name tells kinds apart that look alike.
 func Parse(name string, data []byte) (g Guest, err error) {

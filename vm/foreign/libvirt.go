@@ -50,6 +50,10 @@ type libvirtDisk struct {
 	Target struct {
 		Bus string `xml:"bus,attr"`
 	} `xml:"target"`
+	Boot struct {
+		Order string `xml:"order,attr"`
+	} `xml:"boot"`
+	ReadOnly *struct{} `xml:"readonly"`
 }
 
 type libvirtNIC struct {
@@ -61,6 +65,12 @@ type libvirtNIC struct {
 		Network string `xml:"network,attr"`
 		Dev     string `xml:"dev,attr"`
 	} `xml:"source"`
+	Tags []struct {
+		ID string `xml:"id,attr"`
+	} `xml:"vlan>tag"`
+	Link struct {
+		State string `xml:"state,attr"`
+	} `xml:"link"`
 }
 
 func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
@@ -78,6 +88,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 	if v.OS.Firmware == "efi" || v.OS.Loader.Type == "pflash" {
 		g.Firmware = UEFI
 	}
+	first := 0
 	for _, d := range v.Disks {
 		switch d.Device {
 		case "cdrom":
@@ -94,10 +105,25 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		if file == "" {
 			return g, fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that", ErrBad, d.Type, d.Source.Name)
 		}
+		if order := number(d.Boot.Order); order > 0 && (first == 0 || order < first) {
+			g.Boot, first = len(g.Disks), order
+		}
+		if d.ReadOnly != nil {
+			g.Left = append(g.Left, "that a disk is read-only")
+		}
 		g.Disks = append(g.Disks, Disk{File: file, Bus: d.Target.Bus})
 	}
 	for _, n := range v.NICs {
-		g.NICs = append(g.NICs, NIC{MAC: n.MAC.Address, Network: firstOf(n.Source.Bridge, n.Source.Network, n.Source.Dev)})
+		card := NIC{MAC: n.MAC.Address, Network: firstOf(n.Source.Bridge, n.Source.Network, n.Source.Dev)}
+		switch {
+		case n.Link.State == "down":
+			card = unplugged(card.MAC)
+		case len(n.Tags) == 1:
+			card.VLAN = number(n.Tags[0].ID)
+		case len(n.Tags) > 1:
+			g.Left = append(g.Left, "a card's list of VLANs: it hears all")
+		}
+		g.NICs = append(g.NICs, card)
 	}
 	for _, left := range []struct {
 		count int
@@ -110,7 +136,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		}
 	}
 	if v.OS.Kernel != "" {
-		g.Left = append(g.Left, "a kernel from a file of its host: give it with `vmctl vm set NAME --kernel FILE`")
+		g.Left = append(g.Left, "a kernel from a file of its host: to keep it, make the guest by `vmctl vm create --kernel FILE --image DISK`")
 	}
 	return g, nil
 }

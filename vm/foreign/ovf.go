@@ -1,8 +1,10 @@
 package foreign
 
 import (
+	"cmp"
 	"encoding/xml"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -16,6 +18,10 @@ type envelope struct {
 	Contents []ovfSystem  `xml:"Content"`
 	Group    []ovfSystem  `xml:"VirtualSystemCollection>VirtualSystem"`
 	Sections []ovfSection `xml:"Section"`
+	Sizes    []struct {
+		ID      string `xml:"id,attr"`
+		Default string `xml:"default,attr"`
+	} `xml:"DeploymentOptionSection>Configuration"`
 }
 
 type ovfFile struct {
@@ -67,6 +73,9 @@ type ovfItem struct {
 	SubType    string   `xml:"ResourceSubType"`
 	ID         string   `xml:"InstanceID"`
 	Parent     string   `xml:"Parent"`
+	Place      string   `xml:"AddressOnParent"`
+	For        string   `xml:"configuration,attr"` // sizes of the guest that have it; empty: all
+	Bound      string   `xml:"bound,attr"`
 	Quantity   string   `xml:"VirtualQuantity"`
 	Units      string   `xml:"AllocationUnits"`
 	Host       []string `xml:"HostResource"`
@@ -135,9 +144,9 @@ func parseOVF(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		g.UUID = strings.Trim(m.UUID, "{}")
 		g.Firmware = firstOf(g.Firmware, firmware(m.Hardware.Firmware.Type))
 		cards := m.cards()
-		for i := range g.NICs {
-			if g.NICs[i].MAC == "" && i < len(cards) {
-				g.NICs[i].MAC = cards[i].MAC
+		for i := range min(len(g.NICs), len(cards)) {
+			if g.NICs[i].MAC = firstOf(g.NICs[i].MAC, cards[i].MAC); cards[i].Apart {
+				g.NICs[i].Network, g.NICs[i].Apart = cards[i].Network, true
 			}
 		}
 	}
@@ -145,7 +154,7 @@ func parseOVF(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 }
 
 func (e envelope) hardware(g *Guest, section ovfSection) (err error) {
-	items := append(append(section.Items, section.Storage...), section.Ethernet...)
+	items := e.chosen(slices.Concat(section.Items, section.Storage, section.Ethernet))
 	buses := map[string]string{}
 	for _, item := range items {
 		switch item.Resource {
@@ -195,6 +204,35 @@ func (e envelope) hardware(g *Guest, section ovfSection) (err error) {
 		}
 	}
 	return nil
+}
+
+// chosen are the items of the size that is the default, with each controller's disks in their order.
+func (e envelope) chosen(items []ovfItem) []ovfItem {
+	size := ""
+	for i, s := range e.Sizes {
+		if i == 0 || s.Default == "true" || s.Default == "1" {
+			size = s.ID
+		}
+	}
+	items = slices.DeleteFunc(items, func(i ovfItem) bool {
+		return i.Bound == "min" || i.Bound == "max" || i.For != "" && !slices.Contains(strings.Fields(i.For), size)
+	})
+	var disks []ovfItem
+	controllers := map[string]int{}
+	for _, item := range items {
+		if item.Resource == resourceDisk {
+			disks, controllers[item.Parent] = append(disks, item), cmp.Or(controllers[item.Parent], len(controllers)+1)
+		}
+	}
+	slices.SortStableFunc(disks, func(a, b ovfItem) int {
+		return cmp.Or(controllers[a.Parent]-controllers[b.Parent], number(a.Place)-number(b.Place))
+	})
+	for i := range items {
+		if items[i].Resource == resourceDisk {
+			items[i], disks = disks[0], disks[1:]
+		}
+	}
+	return items
 }
 
 // left is what an item is that no guest has here.

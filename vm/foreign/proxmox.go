@@ -3,6 +3,7 @@ package foreign
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -60,13 +61,35 @@ func parseProxmox(text []byte) (g Guest, err error) {
 			if _, given := options(value, "macaddr"); given != "" {
 				mac = given
 			}
-			g.NICs = append(g.NICs, NIC{MAC: mac, Network: bridge})
+			_, tag := options(value, "tag")
+			_, down := options(value, "link_down")
+			card := NIC{MAC: mac, Network: bridge, VLAN: number(tag)}
+			if down == "1" {
+				card = unplugged(mac)
+			}
+			if _, rate := options(value, "rate"); rate != "" {
+				g.Left = append(g.Left, "a limit of a network card")
+			}
+			g.NICs = append(g.NICs, card)
+		case key == "cpulimit" && value != "0":
+			g.Left = append(g.Left, "a limit of its CPUs")
+		case key == "onboot" && value == "1":
+			g.Left = append(g.Left, "its start with the host")
+		case key == "ipconfig0":
+			g.Left = append(g.Left, "settings for cloud-init")
 		case proxmoxHost.MatchString(key), proxmoxUSB.MatchString(key):
 			g.Left = append(g.Left, "a device of its host")
 		case key == "tpmstate0":
 			g.Left = append(g.Left, "a TPM, with all that is sealed by it")
 		case key == "audio0":
 			g.Left = append(g.Left, "a sound card")
+		}
+	}
+	_, order := options(values["boot"], "order")
+	for _, slot := range append(strings.Split(order, ";"), values["bootdisk"]) {
+		if i := slices.IndexFunc(g.Disks, func(d Disk) bool { return d.Slot == slot }); i >= 0 {
+			g.Boot = i
+			break
 		}
 	}
 	return g, nil

@@ -1,8 +1,10 @@
 package foreign
 
 import (
+	"cmp"
 	"encoding/xml"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -39,13 +41,17 @@ type vboxMedium struct {
 }
 
 type vboxController struct {
-	Type    string `xml:"type,attr"`
-	Devices []struct {
-		Type  string `xml:"type,attr"`
-		Image struct {
-			UUID string `xml:"uuid,attr"`
-		} `xml:"Image"`
-	} `xml:"AttachedDevice"`
+	Type    string       `xml:"type,attr"`
+	Devices []vboxDevice `xml:"AttachedDevice"`
+}
+
+type vboxDevice struct {
+	Type   string `xml:"type,attr"`
+	Port   string `xml:"port,attr"`
+	Device string `xml:"device,attr"`
+	Image  struct {
+		UUID string `xml:"uuid,attr"`
+	} `xml:"Image"`
 }
 
 type vboxAdapter struct {
@@ -60,6 +66,7 @@ type vboxAdapter struct {
 	HostOnly *struct {
 		Name string `xml:"name,attr"`
 	} `xml:"HostOnlyInterface"`
+	Forwards []struct{} `xml:"NAT>Forwarding"`
 }
 
 func (m vboxMachine) cards() (cards []NIC) {
@@ -72,9 +79,9 @@ func (m vboxMachine) cards() (cards []NIC) {
 		case a.Bridged != nil:
 			card.Network = a.Bridged.Name
 		case a.Internal != nil:
-			card.Network = a.Internal.Name
+			card.Network, card.Apart = a.Internal.Name, true
 		case a.HostOnly != nil:
-			card.Network = a.HostOnly.Name
+			card.Network, card.Apart = a.HostOnly.Name, true
 		}
 		cards = append(cards, card)
 	}
@@ -105,10 +112,16 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 	if t := m.Hardware.TPM.Type; t != "" && !strings.EqualFold(t, "None") {
 		g.Left = append(g.Left, "a TPM, with all that is sealed by it")
 	}
+	if slices.ContainsFunc(m.Hardware.Adapters, func(a vboxAdapter) bool { return len(a.Forwards) > 0 }) {
+		g.Left = append(g.Left, "forwarded ports")
+	}
 	if len(m.Hardware.Shared) > 0 {
 		g.Left = append(g.Left, "shared folders")
 	}
 	for _, c := range append(m.Hardware.Controllers, m.Controllers...) {
+		slices.SortStableFunc(c.Devices, func(a, b vboxDevice) int {
+			return cmp.Or(number(a.Port)-number(b.Port), number(a.Device)-number(b.Device))
+		})
 		for _, device := range c.Devices {
 			switch device.Type {
 			case "HardDisk":

@@ -37,10 +37,15 @@ func parseVMX(text []byte) (g Guest, err error) {
 	if id := strings.NewReplacer(" ", "", "-", "").Replace(values["uuid.bios"]); len(id) == 32 {
 		g.UUID = strings.ToLower(strings.Join([]string{id[:8], id[8:12], id[12:16], id[16:20], id[20:]}, "-"))
 	}
+	var places []string
 	for _, key := range ordered(values) {
 		if m := vmxCard.FindStringSubmatch(key); m != nil && on(key) {
 			card := "ethernet" + m[1]
-			g.NICs = append(g.NICs, NIC{MAC: firstOf(values[card+".address"], values[card+".generatedaddress"]), Network: firstOf(values[card+".networkname"], values[card+".connectiontype"])})
+			nic := NIC{MAC: firstOf(values[card+".address"], values[card+".generatedaddress"]), Network: firstOf(values[card+".networkname"], values[card+".connectiontype"])}
+			if nic.Apart = slices.Contains([]string{"hostonly", "pvn"}, values[card+".connectiontype"]); strings.EqualFold(values[card+".startconnected"], "false") {
+				nic = unplugged(nic.MAC)
+			}
+			g.NICs = append(g.NICs, nic)
 		}
 		m := vmxDisk.FindStringSubmatch(key)
 		if m == nil {
@@ -55,7 +60,14 @@ func parseVMX(text []byte) (g Guest, err error) {
 		case kind == "rawdisk":
 			return g, fmt.Errorf("%w: %s is a disk of its host", ErrBad, device)
 		default:
-			g.Disks = append(g.Disks, Disk{File: values[key], Bus: m[1]})
+			g.Disks, places = append(g.Disks, Disk{File: values[key], Bus: m[1]}), append(places, device)
+		}
+	}
+	// Unless it is said, a guest was installed on the controller that VMware gives it first.
+	for _, place := range append(strings.Split(strings.ToLower(values["bios.hddorder"]), ","), "scsi0:0", "nvme0:0") {
+		if i := slices.Index(places, strings.TrimSpace(place)); i >= 0 {
+			g.Boot = i
+			break
 		}
 	}
 	for key, what := range map[string]string{"vtpm.present": "a TPM, with all that is sealed by it", "usb.present": "a USB controller", "sound.present": "a sound card", "floppy0.present": "a floppy drive"} {

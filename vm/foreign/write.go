@@ -43,7 +43,11 @@ func OVF(g Guest, lengths []int64) []byte {
 	line(`  <VirtualSystem ovf:id="%s">`, escaped(g.Name))
 	line(`    <Info>A virtual machine</Info>`)
 	line(`    <Name>%s</Name>`, escaped(g.Name))
-	line(`    <OperatingSystemSection ovf:id="102" vmw:osType="otherGuest64">`)
+	if g.Windows() {
+		line(`    <OperatingSystemSection ovf:id="1" vmw:osType="windows8_64Guest">`) // one that this hardware version knows
+	} else {
+		line(`    <OperatingSystemSection ovf:id="102" vmw:osType="otherGuest64">`)
+	}
 	line(`      <Info>The installed operating system</Info>`)
 	line(`    </OperatingSystemSection>`)
 	line(`    <VirtualHardwareSection>`)

@@ -1,6 +1,7 @@
 package network
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -24,6 +25,19 @@ var making sync.Mutex
 
 // Private is the bridge of a network between guests alone.
 func Private(name string) string { return privatePrefix + name }
+
+// PrivateOf is the network that has a bridge; empty: it is another kind of bridge.
+func PrivateOf(bridge string) string {
+	if !isPrivate(bridge) {
+		return ""
+	}
+	return strings.TrimPrefix(bridge, privatePrefix)
+}
+
+// PrivateName makes the name of a network of small letters, digits, dots and hyphens.
+func PrivateName(plain string) string {
+	return cmp.Or(strings.ReplaceAll(plain[:min(len(plain), 11)], ".", "-"), "apart")
+}
 
 func isPrivate(bridge string) bool { return strings.HasPrefix(bridge, privatePrefix) }
 

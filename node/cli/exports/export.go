@@ -65,7 +65,10 @@ func misnamed(file, format string) string {
 	if strings.HasSuffix(file, "/") {
 		return fmt.Sprintf("%s is a directory by its name; give a file in it, such as %[1]sguest.vmctl", file)
 	}
-	others := []string{".vdi", ".vhd", ".ovf", ".raw", ".img", ".qcow", ".vma"}
+	if file == "-" {
+		return "vmctl writes to no pipe; give a file"
+	}
+	others := []string{".gz", ".xz", ".zst", ".zip", ".tar", ".vdi", ".vhd", ".ovf", ".raw", ".img", ".qcow", ".vma"}
 	if end := strings.ToLower(filepath.Ext(file)); format == "" && slices.Contains(others, end) {
 		return fmt.Sprintf("vmctl writes no %s files; end the name in one of %s, or give --format", end, strings.Join(api.ExportFormats, ", "))
 	}

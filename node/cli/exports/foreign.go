@@ -33,7 +33,8 @@ func foreignLines(w io.Writer, work api.ExportWork) {
 		fmt.Fprintf(w, "%s\t%s, %s\n", d.Name, talk.YesNo(d.Size > 0, talk.Bytes(d.Size), "size not known yet"), text)
 	}
 	for i, n := range f.NICs {
-		fmt.Fprintf(w, "card %d\t%s, %s\n", i+1, talk.YesNo(n.Bridge != "", "on bridge "+n.Bridge, "behind the host's address"), talk.YesNo(n.MAC != "", n.MAC, "with a new address"))
+		leads := talk.YesNo(n.Bridge != "", "on bridge "+n.Bridge, talk.YesNo(n.Private != "", "on network "+n.Private+", with guests alone", "behind the host's address"))
+		fmt.Fprintf(w, "card %d\t%s%s, %s\n", i+1, leads, talk.YesNo(n.VLAN != 0, fmt.Sprint(", VLAN ", n.VLAN), ""), talk.YesNo(n.MAC != "", n.MAC, "with a new address"))
 	}
 	if len(f.Left) > 0 {
 		fmt.Fprintf(w, "left out\t%s\n", strings.Join(f.Left, ", "))

@@ -43,6 +43,9 @@ func wanted(c *cli.Context, text string) string {
 	if strings.TrimPrefix(name, "-") == "max-slowdown" {
 		return ": give a percentage, such as 10%"
 	}
+	if strings.TrimPrefix(name, "-") == "cpu-limit" {
+		return ": give a number of processors, such as 0.5"
+	}
 	switch order.FindFlag(c.Command.Flags, name).(type) {
 	case *cli.DurationFlag:
 		return ": give a time such as 30s, 5m or 7d"

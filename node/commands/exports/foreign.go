@@ -23,6 +23,7 @@ import (
 	"vmctl/vm/foreign"
 	"vmctl/vm/foreign/files"
 	"vmctl/vm/foreign/media"
+	"vmctl/vm/network"
 )
 
 // coming is a guest from elsewhere on its way in.
@@ -129,7 +130,17 @@ func (c *coming) list(ctx context.Context) error {
 		return err
 	}
 	c.hardware()
-	return nil
+	return c.fits()
+}
+
+// fits says what no guest here can have.
+func (c *coming) fits() error {
+	host := c.Commands.Host
+	err := c.spec().Defaults(host).Validate(host)
+	if f := c.work.Foreign; err != nil && (f.CPUs > host.CPUs || vm.Size(f.Memory) > host.Memory) {
+		return api.Errorf(api.Usage, "import %s: %v", c.options.Path, err).WithHint("Give it less, with --cpus and --memory.")
+	}
+	return err
 }
 
 // plainBase is a file's name without what says that it is one.
@@ -150,10 +161,10 @@ func (c *coming) note(format string, args ...any) {
 // hardware notes what a guest gets here so that it boots the first time.
 func (c *coming) hardware() {
 	if c.guest.Firmware == foreign.UEFI {
-		c.note("its UEFI variables stay behind, and Secure Boot is off: it boots what its disk has in \\EFI\\BOOT, else add a boot entry on its screen")
+		c.note("its UEFI variables stay behind, and Secure Boot is off: if its boot loader is in none of the usual places, add a boot entry on its screen")
 	}
 	if slices.ContainsFunc(c.spec().Disks, func(d vm.Disk) bool { return d.Bus == vm.BusSATA }) {
-		c.note("its disks are SATA, which needs no new driver; once it has those of virtio, `vmctl vm set %s --bus virtio` makes them faster", c.work.VM)
+		c.note("its disks are SATA, which all but kernels for clouds know; if it has the drivers of virtio, `vmctl vm set %s --bus virtio` makes them faster", c.work.VM)
 	}
 }
 
@@ -174,8 +185,18 @@ func (c *coming) cards() {
 			c.note("network card %d gets another address, for %s has %s", i+1, other, card.MAC)
 			card.MAC = ""
 		}
-		if card.Bridge == "" && isBridge(n.Network) {
+		switch private := network.PrivateOf(n.Network); {
+		case private != "":
+			card.Bridge, card.Private = "", private
+		case n.Apart:
+			card.Bridge, card.Private = "", network.PrivateName(foreign.PlainName(n.Network))
+		case card.Bridge == "" && isBridge(n.Network):
 			card.Bridge = n.Network
+		}
+		if card.Bridge+card.Private != "" {
+			card.VLAN = n.VLAN
+		} else if n.VLAN != 0 {
+			c.note("network card %d was in VLAN %d, which needs --bridge", i+1, n.VLAN)
 		}
 		c.work.Foreign.NICs = append(c.work.Foreign.NICs, card)
 	}
@@ -273,10 +294,13 @@ func (c *coming) spec() vm.Spec {
 		}
 		s.Disks = append(s.Disks, vm.Disk{Name: d.Name, Size: vm.Size(c.sizes[i]), Format: vm.FormatRaw, Bus: bus})
 	}
+	if c.guest.Boot != 0 {
+		s.Boot = []string{f.Disks[c.guest.Boot].Name}
+	}
 	for _, n := range f.NICs {
-		card := vm.NIC{Type: vm.NICUser, MAC: n.MAC}
-		if n.Bridge != "" {
-			card.Type, card.Bridge = vm.NICBridge, n.Bridge
+		card := vm.NIC{Type: vm.NICUser, MAC: n.MAC, Bridge: n.Bridge, Network: n.Private, VLAN: n.VLAN}
+		if n.Bridge+n.Private != "" {
+			card.Type = vm.NICBridge
 		}
 		s.NICs = append(s.NICs, card)
 	}

@@ -81,6 +81,9 @@ func reach(ctx context.Context, target string) (r remote, err error) {
 	}
 	path := strings.TrimSpace(place.String())
 	if !pathForm.MatchString(path) {
+		if last := path[strings.LastIndex(path, "\n")+1:]; pathForm.MatchString(last) && strings.Contains(last, "/tmp.") {
+			_ = exec.CommandContext(ctx, "ssh", append(slices.Clone(args), "rm -f "+last)...).Run() // the refusal matters more
+		}
 		return r, refused(errors.New("it answers with something else than was asked for: does its shell greet?"), "")
 	}
 	said.Reset()
@@ -167,7 +170,10 @@ func chosen(m physical.Machine, o api.ImportOptions) (disks []physical.Disk, err
 	var all []string
 	for _, d := range m.Disks {
 		if slices.Contains(o.Devices, d.Path) || len(o.Devices) == 0 && d.Main {
-			disks = append(disks, d)
+			if disks = append(disks, d); d.Sector > 512 {
+				return nil, api.Errorf(api.Conflict, "import %s: %s has sectors of %d bytes, and a guest's have 512: it would find nothing on it", o.Path, d.Path, d.Sector).
+					WithHint("Name the others with --disk, and copy the files of that one.")
+			}
 		}
 		all = append(all, d.Path)
 	}

@@ -136,6 +136,14 @@ func leftBehind(s vm.Spec) (warnings []string) {
 	if s.Firmware == foreign.UEFI {
 		warnings = append(warnings, `its UEFI variables stay here: the other machine needs UEFI, and boots what the disk has in \EFI\BOOT`)
 	}
+	if len(s.Boot) > 0 {
+		warnings = append(warnings, "its order of booting stays here: "+strings.Join(s.Boot, ", "))
+	}
+	for i, n := range s.NICs {
+		if n.VLAN != 0 {
+			warnings = append(warnings, fmt.Sprintf("card %d has to be put in VLAN %d there", i, n.VLAN))
+		}
+	}
 	if s.Kernel != "" {
 		warnings = append(warnings, "its --kernel stays here: the disk needs a boot loader and a kernel of its own")
 	}
@@ -183,7 +191,7 @@ func (l *leaving) vmdk(ctx context.Context, name string, to io.Writer) (int64, e
 
 func (l *leaving) ova(ctx context.Context, file *os.File) error {
 	s := l.one.Spec
-	g := foreign.Guest{Name: s.Name, CPUs: s.CPUs, Memory: int64(s.Memory), Firmware: cmp.Or(s.Firmware, foreign.BIOS)}
+	g := foreign.Guest{Name: s.Name, CPUs: s.CPUs, Memory: int64(s.Memory), Firmware: cmp.Or(s.Firmware, foreign.BIOS), System: s.OS}
 	var names []string
 	for i, d := range l.one.Disks {
 		if s.Disks[i].OnBoard() {
@@ -193,11 +201,7 @@ func (l *leaving) ova(ctx context.Context, file *os.File) error {
 		g.Disks = append(g.Disks, foreign.Disk{File: fmt.Sprintf("%s-disk%d.vmdk", s.Name, i+1), Size: d.Size})
 	}
 	for _, n := range s.NICs {
-		network := "NAT"
-		if n.Bridge != "" {
-			network = n.Bridge
-		}
-		g.NICs = append(g.NICs, foreign.NIC{MAC: n.MAC, Network: network})
+		g.NICs = append(g.NICs, foreign.NIC{MAC: n.MAC, Network: cmp.Or(n.Bridge, "NAT")})
 	}
 	return ova.Write(file, g, func(i int, to io.Writer) (int64, error) { return l.vmdk(ctx, names[i], to) })
 }

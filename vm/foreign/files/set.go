@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/url"
 	"os"
 	"path"
 	"path/filepath"
@@ -244,7 +245,15 @@ func (m member) open() (io.ReadCloser, error) {
 }
 
 // find looks for a file by the name that a description, or an image, has for it.
-func (s *Set) find(name string) (m member, err error) {
+func (s *Set) find(name string) (member, error) {
+	m, err := s.findPlain(name)
+	if plain, failed := url.PathUnescape(name); errors.Is(err, ErrBad) && failed == nil && plain != name { // an OVF names files by URLs
+		return s.findPlain(plain)
+	}
+	return m, err
+}
+
+func (s *Set) findPlain(name string) (m member, err error) {
 	plain := strings.ReplaceAll(name, `\`, "/") // as Windows has it
 	if s.dir == "" {
 		from := path.Dir(s.about)

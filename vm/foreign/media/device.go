@@ -63,6 +63,9 @@ func OpenDevice(ctx context.Context, path string) (d *Device, err error) {
 	if said("ro") == "1" {
 		return nil, fmt.Errorf("%w: %s is read-only", errNoDevice, path)
 	}
+	if sector := said("queue/logical_block_size"); sector != "" && sector != "512" {
+		return nil, fmt.Errorf("%w: %s has sectors of %s bytes, and a guest's partitions are found only with 512", errNoDevice, path, sector)
+	}
 	if users := deviceUsers(system); len(users) > 0 {
 		return nil, fmt.Errorf("%w: %s", errInUse, strings.Join(users, ", "))
 	}

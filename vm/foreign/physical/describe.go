@@ -40,8 +40,10 @@ func describe() *Machine {
 			continue
 		}
 		_, device := os.Stat(filepath.Join(dir, "device"))
+		sector, _ := strconv.Atoi(word(dir, "queue", "logical_block_size"))
 		m.Disks = append(m.Disks, Disk{
-			Path: "/dev/" + strings.ReplaceAll(entry.Name(), "!", "/"), Size: sectors * 512, Name: word(dir, "device", "model"),
+			Sector: sector,
+			Path:   "/dev/" + strings.ReplaceAll(entry.Name(), "!", "/"), Size: sectors * 512, Name: word(dir, "device", "model"),
 			Main: device == nil && word(dir, "ro") != "1" && word(dir, "removable") != "1",
 		})
 	}

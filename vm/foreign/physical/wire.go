@@ -43,10 +43,11 @@ type Machine struct {
 
 // Disk is one of a Machine's.
 type Disk struct {
-	Path string `json:"path"`
-	Size int64  `json:"size"`
-	Name string `json:"name"` // model
-	Main bool   `json:"main"` // it is a disk of its own, not a part or a whole made of others
+	Path   string `json:"path"`
+	Size   int64  `json:"size"`
+	Name   string `json:"name"`   // model
+	Sector int    `json:"sector"` // bytes that its partitions are counted in
+	Main   bool   `json:"main"`   // it is a disk of its own, not a part or a whole made of others
 }
 
 // NIC is one of a Machine's network cards.
