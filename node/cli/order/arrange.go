@@ -78,7 +78,7 @@ func (s *sorter) flag(words []string) []string {
 	target, length := &s.names, 1 // unknown, help or version: the parser says what is wrong with it
 	if flag := FindFlag(s.command, words[0]); flag != nil {
 		length = flagLength(flag, words[0])
-		if _, list := flag.(*cli.StringSliceFlag); !list && len(s.names) > 0 {
+		if list, ok := flag.(cli.DocGenerationSliceFlag); !(ok && list.IsSliceFlag()) && len(s.names) > 0 {
 			s.given = append(s.given, flag.Names()[0])
 		}
 	} else if flag := FindFlag(s.global, words[0]); flag != nil {
