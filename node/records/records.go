@@ -53,7 +53,16 @@ func (r Guest) NewerThan(o Guest) bool {
 	if r.Epoch != o.Epoch || r.Version != o.Version {
 		return r.Epoch > o.Epoch || r.Epoch == o.Epoch && r.Version > o.Version
 	}
-	return len(r.Spec.Additions()) > len(o.Spec.Additions())
+	return r.words() > o.words()
+}
+
+// words counts those that an older vmctl loses. Without those of balancing it runs the same machine.
+func (r Guest) words() int {
+	n := len(r.Spec.Additions()) + len(r.Spec.Recovery.ApartFrom)
+	if r.Spec.Recovery.Pinned {
+		n++
+	}
+	return n
 }
 
 // Place is what only this node knows: what the files here are.

@@ -27,3 +27,12 @@ func TestSumFollowsTheFile(t *testing.T) {
 		}
 	}
 }
+
+// TestPinOutlivesAnOlderPeer: the copy of a vmctl that does not know the words gives way.
+func TestPinOutlivesAnOlderPeer(t *testing.T) {
+	var old, pinned, apart Guest
+	pinned.Spec.Recovery.Pinned, apart.Spec.Recovery.ApartFrom = true, []string{"db"}
+	if !pinned.NewerThan(old) || !apart.NewerThan(old) || old.NewerThan(pinned) {
+		t.Error("the record without the words stands")
+	}
+}
