@@ -37,7 +37,7 @@ type GuestUsage struct {
 	ResidentBytes int64       `json:"resident_bytes"`
 	DiskBytes     int64       `json:"disk_bytes"` // that its disks take on the host
 	CPUs          int         `json:"cpus"`
-	Busy          bool        `json:"busy,omitempty"` // a snapshot is made or restored, or a disk moved
+	Busy          bool        `json:"busy,omitempty"` // a command works on it, as for a snapshot
 	Disks         []DiskUsage `json:"disks"`
 	Cards         []CardUsage `json:"cards"`
 	// MemoryUsed is the part of its memory that the guest cannot have any more, as the agent

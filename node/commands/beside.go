@@ -89,7 +89,7 @@ func (b Beside) RunWithin(ctx context.Context, g *guest.Guest, wanted bool, boun
 	return b.awaitUp(ctx, g, wanted, bound)
 }
 
-// Here are the guests that this node owns, as it sees them: nobody else is asked.
+// Here are the guests that this node owns, as it sees them, without addresses: nobody else is asked.
 func (b Beside) Here(ctx context.Context) []api.VM {
 	var owned []*guest.Guest
 	for _, g := range b.Guests.List() {
@@ -99,7 +99,7 @@ func (b Beside) Here(ctx context.Context) []api.VM {
 	}
 	list := make([]api.VM, len(owned))
 	Each(len(owned), func(i int) {
-		list[i] = b.view(ctx, owned[i])
+		list[i] = viewBriefly(ctx, b.Commands, owned[i])
 		list[i].Spec = nil
 	})
 	return list

@@ -19,6 +19,15 @@ import (
 
 // view is a guest as this node sees it.
 func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
+	v := viewBriefly(ctx, c, g)
+	if now := g.Now(); v.PID != 0 && now.Running() {
+		v.Addresses = addressesOf(g.Spec(), now.Machine.Addresses.Known())
+	}
+	return v
+}
+
+// viewBriefly lacks its addresses, for which the kernel lists all neighbours.
+func viewBriefly(ctx context.Context, c *Commands, g *guest.Guest) api.VM {
 	now := g.Now()
 	spec := now.Record.Spec
 	v := api.VM{
@@ -68,7 +77,6 @@ func (c *Commands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Mac
 	if g.Spec().Display == vm.DisplayVNC {
 		v.VNCSocket = g.Layout.VNC()
 	}
-	v.Addresses = addressesOf(g.Spec(), m.Addresses.Known())
 	doing.View(ctx, m.Guard(), m, v)
 	if v.Protection.Level != vm.ProtectNone {
 		c.viewProtection(g, m, v)

@@ -30,7 +30,7 @@ func (c collector) Describe(chan<- *prometheus.Desc) {}
 func (c collector) Collect(to chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), bound)
 	defer cancel()
-	out := tell{to}
+	out := tell{to, map[string]*prometheus.Desc{}}
 	status, err := c.source.Status(ctx)
 	if err != nil {
 		to <- prometheus.NewInvalidMetric(prometheus.NewInvalidDesc(err), err)
@@ -52,7 +52,10 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 }
 
 // tell makes metrics of what it is given.
-type tell struct{ to chan<- prometheus.Metric }
+type tell struct {
+	to        chan<- prometheus.Metric
+	described map[string]*prometheus.Desc // once for all guests
+}
 
 // labels are pairs of a name and a value.
 type labels [][2]string
@@ -64,7 +67,11 @@ func (t tell) one(kind prometheus.ValueType, name, help string, value float64, w
 			names, values = append(names, pair[0]), append(values, pair[1])
 		}
 	}
-	desc := prometheus.NewDesc("vmctl_"+name, help, names, nil)
+	desc := t.described[name]
+	if desc == nil {
+		desc = prometheus.NewDesc("vmctl_"+name, help, names, nil)
+		t.described[name] = desc
+	}
 	metric, err := prometheus.NewConstMetric(desc, kind, value, values...)
 	if err != nil {
 		metric = prometheus.NewInvalidMetric(desc, err)

@@ -40,7 +40,7 @@ func Check(addr string) error {
 
 // Handler answers with all that is known now.
 func Handler(source Source, log *slog.Logger) http.Handler {
-	all := prometheus.NewPedanticRegistry()
+	all := prometheus.NewRegistry()
 	all.MustRegister(collector{source})
 	mux := http.NewServeMux()
 	// A part of the values is worth more than none: errors are logged.

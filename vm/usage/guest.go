@@ -25,14 +25,14 @@ type Disk struct {
 }
 
 // Guest reads what a guest has taken: the process of its QEMU, the taps of its cards
-// (empty: it has none) and the devices of its disks.
-func (s System) Guest(ctx context.Context, monitor qmp.Executor, pid int, taps, disks []string) (g Guest, err error) {
+// among all cards (empty: it has none) and the devices of its disks.
+func (s System) Guest(ctx context.Context, monitor qmp.Executor, pid int, cards map[string]Card, taps, disks []string) (g Guest, err error) {
 	if g.Process, err = s.Process(pid); err != nil {
 		return g, err
 	}
 	for _, tap := range taps {
 		var card *Card
-		if counted, err := s.Card(tap); err == nil {
+		if counted, ok := cards[tap]; ok {
 			counted = counted.Turned()
 			card = &counted
 		}

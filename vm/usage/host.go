@@ -116,11 +116,11 @@ func (s System) celsius() (hottest *float64) {
 
 // cards are those that lead out of the host: bridges and taps have no device.
 func (s System) cards() map[string]Card {
-	cards := map[string]Card{}
+	cards, all := map[string]Card{}, s.Cards()
 	devices, _ := filepath.Glob(s.path("/sys/class/net/*/device"))
 	for _, path := range devices {
 		name := filepath.Base(filepath.Dir(path))
-		if card, err := s.Card(name); err == nil {
+		if card, ok := all[name]; ok {
 			cards[name] = card
 		}
 	}

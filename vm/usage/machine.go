@@ -7,8 +7,8 @@ import (
 	"vmctl/vm"
 )
 
-// Of is what the guest has taken since it was started on this host.
-func Of(ctx context.Context, m *vm.Machine) (Guest, error) {
+// Of is what the guest has taken since it was started on this host. cards are all of the host.
+func Of(ctx context.Context, m *vm.Machine, cards map[string]Card) (Guest, error) {
 	spec := m.Spec()
 	var taps, disks []string
 	for i := range spec.NICs {
@@ -17,5 +17,5 @@ func Of(ctx context.Context, m *vm.Machine) (Guest, error) {
 	for i := range spec.Disks {
 		disks = append(disks, fmt.Sprintf("vd%d", spec.DiskNumber(i)))
 	}
-	return System{}.Guest(ctx, m.Monitor(), m.Guard().PID(), taps, disks)
+	return System{}.Guest(ctx, m.Monitor(), m.Guard().PID(), cards, taps, disks)
 }

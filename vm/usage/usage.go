@@ -2,7 +2,6 @@ package usage
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -61,27 +60,25 @@ func (c Card) Turned() Card {
 	return c
 }
 
-// Card reads what went through a card.
-func (s System) Card(name string) (c Card, err error) {
-	if name == "" || strings.ContainsAny(name, "/\x00") || name == ".." {
-		return c, fmt.Errorf("%q is no network card", name)
+// Cards reads what went through each card, taps too. It is one file for all, where /sys has eight for each.
+func (s System) Cards() map[string]Card {
+	table, _ := os.ReadFile(s.path("/proc/net/dev")) // then no card is known
+	cards := map[string]Card{}
+	for line := range strings.Lines(string(table)) {
+		name, rest, _ := strings.Cut(line, ":")
+		const bytes, packets, errs, dropped, sent = 0, 1, 2, 3, 8 // columns; those of what was sent follow
+		var n []int64
+		for field := range strings.FieldsSeq(rest) {
+			if number, err := strconv.ParseInt(field, 10, 64); err == nil {
+				n = append(n, number)
+			}
+		}
+		if len(n) == 2*sent {
+			cards[strings.TrimSpace(name)] = Card{
+				ReceivedBytes: n[bytes], SentBytes: n[sent+bytes], ReceivedPackets: n[packets], SentPackets: n[sent+packets],
+				Errors: n[errs] + n[sent+errs], Dropped: n[dropped] + n[sent+dropped],
+			}
+		}
 	}
-	read := func(of string) int64 {
-		n, failed := s.number(filepath.Join("/sys/class/net", name, "statistics", of))
-		err = errors.Join(err, failed)
-		return n
-	}
-	c = Card{
-		ReceivedBytes: read("rx_bytes"), SentBytes: read("tx_bytes"), ReceivedPackets: read("rx_packets"), SentPackets: read("tx_packets"),
-		Errors: read("rx_errors") + read("tx_errors"), Dropped: read("rx_dropped") + read("tx_dropped"),
-	}
-	return c, err
-}
-
-func (s System) number(path string) (int64, error) {
-	data, err := os.ReadFile(s.path(path))
-	if err != nil {
-		return 0, err
-	}
-	return strconv.ParseInt(strings.TrimSpace(string(data)), 10, 64)
+	return cards
 }

@@ -57,14 +57,6 @@ func TestProcessHere(t *testing.T) {
 }
 
 func TestHost(t *testing.T) {
-	statistics := func(card, received string) map[string]string {
-		files := map[string]string{}
-		for _, name := range []string{"tx_bytes", "rx_packets", "tx_packets", "rx_errors", "tx_errors", "rx_dropped", "tx_dropped"} {
-			files["/sys/class/net/"+card+"/statistics/"+name] = "1\n"
-		}
-		files["/sys/class/net/"+card+"/statistics/rx_bytes"] = received + "\n"
-		return files
-	}
 	files := map[string]string{
 		"/proc/stat":                            "cpu  100 100 100 5000 200 50 50 300 90 0\ncpu0 1 1 1 1 1 1 1 1 1 1\ncpu1 1 1 1 1 1 1 1 1 1 1\nintr 7\n",
 		"/proc/meminfo":                         "MemTotal:       2048 kB\nMemFree:        100 kB\nMemAvailable:   1024 kB\n",
@@ -74,8 +66,7 @@ func TestHost(t *testing.T) {
 		"/sys/class/thermal/thermal_zone0/temp": "41000\n",
 		"/sys/class/net/eth0/device/vendor":     "0x1\n",
 	}
-	maps.Copy(files, statistics("eth0", "9"))
-	maps.Copy(files, statistics("br0", "9"))
+	files["/proc/net/dev"] = "Inter-| Receive | Transmit\n face |bytes packets\n  eth0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n   br0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n"
 	h, err := write(t, files).Host()
 	if err != nil {
 		t.Fatal(err)
@@ -86,7 +77,7 @@ func TestHost(t *testing.T) {
 	if h.Squeezed == nil || *h.Squeezed != 0.125 || h.Celsius == nil || *h.Celsius != 45.5 {
 		t.Errorf("pressure %v, temperature %v", h.Squeezed, h.Celsius)
 	}
-	if names := slices.Collect(maps.Keys(h.Cards)); !slices.Equal(names, []string{"eth0"}) || h.Cards["eth0"].ReceivedBytes != 9 {
+	if names := slices.Collect(maps.Keys(h.Cards)); !slices.Equal(names, []string{"eth0"}) || h.Cards["eth0"] != (Card{9, 7, 8, 6, 11, 22}) {
 		t.Errorf("cards: %+v", h.Cards)
 	}
 	delete(files, "/proc/pressure/memory")
@@ -97,13 +88,8 @@ func TestHost(t *testing.T) {
 	}
 }
 
-func TestCard(t *testing.T) {
-	if _, err := (System{}).Card("lo"); err != nil {
-		t.Error(err)
-	}
-	for _, name := range []string{"", "..", "../lo", "no-such-card"} {
-		if _, err := (System{}).Card(name); err == nil {
-			t.Errorf("%q: no error", name)
-		}
+func TestCardsHere(t *testing.T) {
+	if _, ok := (System{}).Cards()["lo"]; !ok {
+		t.Errorf("no loopback among %v", System{}.Cards())
 	}
 }

@@ -63,11 +63,11 @@ func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 			guests = append(guests, running{g, now.Machine})
 		}
 	}
-	found := make([]*api.GuestUsage, len(guests))
+	found, cards := make([]*api.GuestUsage, len(guests)), usage.System{}.Cards()
 	commands.Each(len(guests), func(i int) {
 		ctx, cancel := context.WithTimeout(ctx, bound)
 		defer cancel()
-		if used, err := usage.Of(ctx, guests[i].machine.Machine); err == nil {
+		if used, err := usage.Of(ctx, guests[i].machine.Machine, cards); err == nil {
 			found[i] = taken(guests[i].Guest, used)
 			found[i].MemoryUsed = guests[i].machine.Inside.MemoryUsed()
 			if age := protect.RPO(guests[i].Now().Protector); age > 0 {
@@ -101,7 +101,16 @@ func (m *Measures) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 // taken is what a guest has used, with its user's names of disks and cards.
 func taken(g *guest.Guest, used usage.Guest) *api.GuestUsage {
 	spec := g.Spec()
-	out := &api.GuestUsage{VM: spec.Name, UUID: g.ID, CPUSeconds: used.CPU.Seconds(), ResidentBytes: used.Resident, Disks: []api.DiskUsage{}, Cards: []api.CardUsage{}}
+	out := &api.GuestUsage{
+		VM: spec.Name, UUID: g.ID, CPUs: spec.CPUs, CPUSeconds: used.CPU.Seconds(), ResidentBytes: used.Resident, Busy: busy(g),
+		Disks: []api.DiskUsage{}, Cards: []api.CardUsage{},
+	}
+	for _, d := range spec.Disks {
+		var file unix.Stat_t
+		if unix.Stat(g.Disk(d).Path, &file) == nil {
+			out.DiskBytes += file.Blocks * 512
+		}
+	}
 	for i, d := range used.Disks {
 		if i < len(spec.Disks) {
 			out.Disks = append(out.Disks, api.DiskUsage{
@@ -116,6 +125,15 @@ func taken(g *guest.Guest, used usage.Guest) *api.GuestUsage {
 		}
 	}
 	return out
+}
+
+// busy says whether a command works on a guest: a snapshot or a backup is made, a disk moved, and such.
+func busy(g *guest.Guest) bool {
+	if !g.Op.TryLock() {
+		return true
+	}
+	g.Op.Unlock()
+	return g.Protect.Moves.UnderWay()
 }
 
 func card(name string, c usage.Card) api.CardUsage {

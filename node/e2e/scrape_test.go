@@ -1,0 +1,80 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"vmctl/node/e2e/lab"
+)
+
+// BenchmarkScrape: what it costs a host with 50 guests, each with a disk and a card, to be asked for
+// its metrics. At a scrape every 5 s the agent must stay below 1 % of a core.
+func BenchmarkScrape(b *testing.B) {
+	const guests, every, rest = 50, 5 * time.Second, time.Second / 2
+	ctx, must := b.Context(), func(err error) {
+		b.Helper()
+		if err != nil {
+			b.Fatal(err)
+		}
+	}
+	l, err := lab.New(ctx, binary, b.Logf)
+	must(err)
+	defer l.Close()
+	socket, disk := filepath.Join(l.Dir, "metrics"), filepath.Join(l.Dir, "disk")
+	must(errors.Join(lab.BootDisk(disk, "up", 2<<20), l.A.Configure("metrics: "+socket+"\n"), l.A.PowerOn(ctx)))
+	for i := range guests {
+		_, err := l.A.CLI(ctx, "vm", "create", fmt.Sprint("g", i), "--memory", "16M", "--disk", "image="+disk, "--nic", "bridge=br0", "--start")
+		must(err)
+	}
+	client := http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", socket) }}}
+	scrape := func() {
+		answer, err := client.Get("http://a/metrics")
+		must(err)
+		defer answer.Body.Close()
+		all, err := io.ReadAll(answer.Body)
+		if n := strings.Count(string(all), "\nvmctl_guest_disk_reads_total"); err != nil || n != guests {
+			b.Fatalf("%d guests are told: %v", n, err)
+		}
+	}
+	processes, err := l.A.Processes(ctx)
+	must(err)
+	var agent, all time.Duration
+	// count adds the processor time of the host so far, or takes it off.
+	count := func(sign time.Duration) {
+		for _, p := range processes {
+			var t unix.Timespec
+			_ = unix.ClockGettime(int32(^p.PID<<3|2), &t) // its own clock
+			if all += sign * time.Duration(t.Nano()); p.PID == l.A.Agent().Pid {
+				agent += sign * time.Duration(t.Nano())
+			}
+		}
+	}
+	time.Sleep(5 * time.Second) // the last guests boot
+	scrape()
+	for b.Loop() { // a time with a scrape, less as long a one without
+		count(-1)
+		began := time.Now()
+		scrape()
+		time.Sleep(rest)
+		count(2)
+		time.Sleep(time.Since(began))
+		count(-1)
+	}
+	percent := func(d time.Duration) float64 { return 100 * float64(d) / float64(b.N) / float64(every) }
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(percent(agent), "%core-agent")
+	b.ReportMetric(percent(all), "%core-with-QEMUs")
+	if percent(agent) >= 1 {
+		b.Errorf("the agent takes %.2f %% of a core", percent(agent))
+	}
+}
