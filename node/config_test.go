@@ -27,7 +27,7 @@ func TestConfigFile(t *testing.T) {
 		"timeout: 3\n":                        "`fence: {timeout: ...}`",
 		"kept-for: long\n":                    `kept-for: "long" is not a time`,
 		"thresholds: {host-cup: 80}\n":        `unknown field "host-cup" of thresholds; did you mean "host-cpu"?`,
-		"thresholds: {guests: [{cpu: 1}]}\n":  `unknown field "cpu" of a guest of thresholds`,
+		"thresholds: {guests: [{fan: 1}]}\n":  `unknown field "fan" of a guest of thresholds`,
 	} {
 		_, err := read(text)
 		want(t, text, err, api.Usage, say)

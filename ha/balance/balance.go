@@ -7,17 +7,22 @@ import (
 )
 
 const (
-	// Window is the time whose mean load counts.
-	Window = 10 * time.Minute
 	// Rest is how long a guest stays where it has come.
 	Rest = 6 * time.Hour
 
-	margin = 0.05      // of a threshold
-	copied = 100 << 20 // bytes a second, at which a move takes a processor of each host
+	payback = 10 * time.Minute // in which a move has to bring what it costs
+	margin  = 0.05             // of a threshold
+	copied  = 100 << 20        // bytes a second, at which a move takes a processor of each host
 )
 
 // Load is processors and bytes of memory.
 type Load struct{ CPU, Memory float64 }
+
+// Thresholds are the parts of what a host has from which guests are to leave it.
+type Thresholds struct {
+	CPU, Memory float64
+	Window      time.Duration // whose mean load counts
+}
 
 // Host is one of the two.
 type Host struct {
@@ -40,7 +45,7 @@ type Guest struct {
 type Pair struct {
 	Hosts      [2]Host
 	Guests     []Guest
-	Thresholds Load // parts of what a host has
+	Thresholds Thresholds
 }
 
 // Advice is what to do.
@@ -67,7 +72,7 @@ func (p Pair) Decide(now time.Time) Advice {
 		a.Reason = "both hosts are below their thresholds"
 		return a
 	}
-	if i := slices.IndexFunc(p.Guests, func(g Guest) bool { return now.Sub(g.Moved) < Window }); i >= 0 {
+	if i := slices.IndexFunc(p.Guests, func(g Guest) bool { return now.Sub(g.Moved) < p.Thresholds.Window }); i >= 0 {
 		a.Reason = p.Guests[i].Name + " was moved a moment ago, or that was tried: the load since is not known yet"
 		return a
 	}
@@ -79,7 +84,7 @@ func (p Pair) Decide(now time.Time) Advice {
 		}
 		after := p.after(g)
 		left := max(p.Strain(after[0]), p.Strain(after[1]))
-		cost := g.Bytes / copied / Window.Seconds() / host.Has.CPU
+		cost := g.Bytes / copied / payback.Seconds() / host.Has.CPU
 		switch why := p.holds(g, now); {
 		case why != "":
 			a.Stay[g.Name] = why

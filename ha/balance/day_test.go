@@ -12,19 +12,19 @@ import (
 type outcome struct{ moves, back, forbidden, above, imbalance, gigabytes float64 }
 
 // day has 30 guests work by day or by night, with bursts. Two thirds begin on the first host. decide
-// sees the mean load of a Window, and that of the last minute, and names who moves.
+// sees the mean load of ten minutes, and that of the last minute, and names who moves.
 func day(seed uint64, sum *outcome, decide func(mean, last Pair, now time.Time) int) {
 	const guests, minutes, giga = 30, 24 * 60, 1 << 30
 	random := rand.New(rand.NewPCG(seed, 1))
-	p := Pair{Hosts: [2]Host{{Name: "a", Has: Load{16, 96 * giga}}, {Name: "b", Has: Load{16, 96 * giga}}}, Thresholds: Load{0.8, 0.9}}
+	p := Pair{Hosts: [2]Host{{Name: "a", Has: Load{16, 96 * giga}}, {Name: "b", Has: Load{16, 96 * giga}}}, Thresholds: Thresholds{0.8, 0.9, 10 * time.Minute}}
 	var work [guests][minutes]float64
 	for i := range guests {
 		g := Guest{Name: fmt.Sprint(i), Host: i % 3 / 2, Takes: Load{Memory: float64(int(1)<<random.IntN(4)) * giga}}
-		switch i % 10 {
+		switch g.Bytes = g.Takes.Memory; i % 10 {
 		case 0:
 			g.Held = "it is pinned"
 		case 1, 5:
-			g.Bytes = g.Takes.Memory + 100*giga // it has no replica
+			g.Bytes += 100 * giga // it has no replica
 		}
 		if i == 3 {
 			g.Apart = []string{"2"}
@@ -73,7 +73,7 @@ func day(seed uint64, sum *outcome, decide func(mean, last Pair, now time.Time) 
 }
 
 // byCPU moves the guest that evens the processors out best, whenever a host is busy.
-func byCPU(_, p Pair, _ time.Time) int {
+func byCPU(p Pair) int {
 	busiest := func(h [2]Host) float64 { return max(h[0].Used.CPU, h[1].Used.CPU) }
 	best, least := -1, busiest(p.Hosts)
 	for i, g := range p.Guests {
@@ -86,10 +86,11 @@ func byCPU(_, p Pair, _ time.Time) int {
 
 func TestDay(t *testing.T) {
 	const days = 20
-	var nothing, cpu, ours outcome
+	var nothing, cpu, calm, ours outcome
 	for seed := range uint64(days) {
 		day(seed, &nothing, func(_, _ Pair, _ time.Time) int { return -1 })
-		day(seed, &cpu, byCPU)
+		day(seed, &cpu, func(_, last Pair, _ time.Time) int { return byCPU(last) })
+		day(seed, &calm, func(mean, _ Pair, _ time.Time) int { return byCPU(mean) })
 		day(seed, &ours, func(p, _ Pair, now time.Time) int {
 			a := p.Decide(now)
 			if a.Guest >= 0 && max(p.Strain(p.Hosts[0]), p.Strain(p.Hosts[1])) <= 1 {
@@ -98,10 +99,10 @@ func TestDay(t *testing.T) {
 			return a.Guest
 		})
 	}
-	for name, o := range map[string]outcome{"nothing": nothing, "by CPU": cpu, "ours": ours} {
-		t.Logf("%-8s a day: %.1f moves, %.1f to and fro, %.0f GiB, %.0f minutes above a threshold, processors %.0f points apart", name, o.moves/days, o.back/days, o.gigabytes/days, o.above/days, o.imbalance/days)
+	for name, o := range map[string]outcome{"nothing": nothing, "by CPU": cpu, "by mean": calm, "ours": ours} {
+		t.Logf("%-8s a day: %.1f moves, %.1f to and fro, %.1f forbidden, %.0f GiB, %.0f minutes above a threshold, processors %.0f points apart", name, o.moves/days, o.back/days, o.forbidden/days, o.gigabytes/days, o.above/days, o.imbalance/days)
 	}
-	if ours.back+ours.forbidden > 0 || cpu.back == 0 || cpu.forbidden == 0 || ours.moves > cpu.moves/3 || ours.above > nothing.above/2 || ours.imbalance > nothing.imbalance {
+	if ours.back+ours.forbidden > 0 || cpu.back == 0 || cpu.forbidden == 0 || ours.moves > cpu.moves/3 || ours.moves > calm.moves || ours.above > nothing.above/2 || ours.imbalance > nothing.imbalance {
 		t.Errorf("ours %+v, by CPU %+v, nothing %+v", ours, cpu, nothing)
 	}
 }

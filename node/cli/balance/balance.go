@@ -18,6 +18,12 @@ func Command() *cli.Command {
 	command := talk.Group("balance", "say which guest should move because of load; spread a service over guests", serviceCommand())
 	command.Flags = []cli.Flag{&cli.StringFlag{Name: "auto", Usage: "have such moves made by themselves: `on` or off", DefaultText: "unchanged"}}
 	command.Action = advise
+	command.Before = func(c *cli.Context) error {
+		if c.IsSet("auto") && c.NArg() > 0 {
+			return talk.Wrong(c, "--auto is about moves of guests: give nothing behind on or off")
+		}
+		return nil
+	}
 	return command
 }
 

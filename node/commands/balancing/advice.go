@@ -13,7 +13,6 @@ import (
 	"vmctl/node/commands"
 	"vmctl/node/events"
 	"vmctl/node/records"
-	"vmctl/node/task"
 	"vmctl/vm"
 )
 
@@ -22,7 +21,7 @@ type Balancing struct {
 	Commands   *commands.Commands
 	Agent      *api.Client // this node's
 	Alarms     *events.Alarms
-	Thresholds balance.Load
+	Thresholds balance.Thresholds
 
 	states sync.Map // a spread.State by the name of its service
 }
@@ -46,6 +45,11 @@ func (b *Balancing) SetAuto(ctx context.Context, on bool) (api.Balance, error) {
 
 // Balance implements api.Balancer.
 func (b *Balancing) Balance(ctx context.Context) (api.Balance, error) {
+	return b.advise(ctx, time.Second)
+}
+
+// advise watches the load for a time if the history does not have it.
+func (b *Balancing) advise(ctx context.Context, watch time.Duration) (api.Balance, error) {
 	out := api.Balance{Auto: b.auto(), Hosts: []api.BalanceHost{}}
 	status, err := b.Commands.Status(ctx)
 	if err != nil {
@@ -54,7 +58,11 @@ func (b *Balancing) Balance(ctx context.Context) (api.Balance, error) {
 	if out.Reason = b.hindrance(status); out.Reason != "" {
 		return out, nil
 	}
-	pair, seconds, err := b.measure(ctx, status)
+	pair, seconds, err := b.measure(ctx, status, watch)
+	if err != nil && api.AsError(err).Code == api.NotFound {
+		out.Reason = "the other node has an earlier version of vmctl, which does not tell its load"
+		return out, nil
+	}
 	if err != nil {
 		return out, fmt.Errorf("measure the load of both hosts: %w", err)
 	}
@@ -115,7 +123,9 @@ func held(v api.VM, spec vm.Spec, used api.GuestUsage, room admission.Pair, to s
 		return "it is pinned"
 	case v.State != string(vm.StateRunning):
 		return "it is " + v.State
-	case used.Busy || v.Filling != nil || v.Arriving != nil:
+	case used.Busy:
+		return "a command is at work on it"
+	case v.Filling != nil || v.Arriving != nil:
 		return "its disks or its memory are being copied"
 	case v.Protection.Level != vm.ProtectNone && v.Covered() != v.Protection.Level:
 		return "its replica is not ready"
@@ -127,25 +137,4 @@ func held(v api.VM, spec vm.Spec, used api.GuestUsage, room admission.Pair, to s
 		return to + " alone could not hold it and all protected guests"
 	}
 	return ""
-}
-
-// Run moves guests while its user wants that, until ctx ends.
-func (b *Balancing) Run(ctx context.Context) {
-	c := b.Commands
-	task.Every(ctx, time.Minute, func() {
-		if other, paired := c.Members.Peer(); !paired || other.Name < c.Node || !b.auto() {
-			return
-		}
-		advice, err := b.Balance(ctx)
-		if err != nil || advice.VM == "" || advice.Seconds < 0.8*balance.Window.Seconds() {
-			return
-		}
-		if err = settings[time.Time](b, "tried").Set(advice.VM, new(time.Now())); err == nil {
-			c.Journal.Record(events.Info, "balance-moves", advice.VM, fmt.Sprintf("%s goes to %s: %s", advice.VM, advice.To, advice.Reason))
-			_, err = b.Agent.Migrate(ctx, advice.VM, api.MigrationOptions{TimeoutSeconds: time.Hour.Seconds()}, func(api.Migration) error { return nil })
-		}
-		if err != nil && ctx.Err() == nil {
-			c.Journal.Record(events.Warning, "balance-failed", advice.VM, events.OneLine(err.Error()))
-		}
-	})
 }

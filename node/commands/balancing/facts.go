@@ -12,6 +12,9 @@ import (
 	"vmctl/vm"
 )
 
+// leastHistory is the shortest time of which the history, with its minutes, has a mean.
+const leastHistory = 2 * time.Minute
+
 func (b *Balancing) usage(ctx context.Context) ([2]api.NodeUsage, error) {
 	own, err := b.Agent.Usage(ctx)
 	other, failed := b.Agent.PeerUsage(ctx)
@@ -19,8 +22,8 @@ func (b *Balancing) usage(ctx context.Context) ([2]api.NodeUsage, error) {
 }
 
 // measure finds the facts, and says of how many seconds the load of processors is the mean.
-func (b *Balancing) measure(ctx context.Context, status api.Status) (p balance.Pair, seconds float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.Duration) (p balance.Pair, seconds float64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, watch+20*time.Second)
 	defer cancel()
 	used, err := b.usage(ctx)
 	past, lost := api.Loads{Client: b.Agent}.History(ctx, time.Now().Add(-balance.Rest), api.MostLoadPoints)
@@ -28,16 +31,17 @@ func (b *Balancing) measure(ctx context.Context, status api.Status) (p balance.P
 	if err := errors.Join(err, lost, failed); err != nil {
 		return p, 0, err
 	}
-	recent := slices.DeleteFunc(slices.Clone(past.Points), func(p api.LoadPoint) bool { return len(p.Hosts) < 2 || time.Since(p.Time.Time) > balance.Window })
-	if len(recent) == 0 {
-		task.Pause(ctx, time.Second)
+	recent := slices.DeleteFunc(slices.Clone(past.Points), func(p api.LoadPoint) bool { return len(p.Hosts) < 2 || time.Since(p.Time.Time) > b.Thresholds.Window })
+	if len(recent) == 0 || b.Thresholds.Window < leastHistory {
+		task.Pause(ctx, watch)
 		later, err := b.usage(ctx)
 		if err != nil {
 			return p, 0, err
 		}
-		recent = []api.LoadPoint{{Seconds: 1}}
+		recent = []api.LoadPoint{{Seconds: watch.Seconds()}}
 		recent[0].Add(used[0], later[0])
 		recent[0].Add(used[1], later[1])
+		used = later
 	}
 	busy := map[[2]string]float64{} // by host, and by guest
 	for _, point := range recent {

@@ -21,6 +21,7 @@ type Thresholds struct {
 	Temperature    *float64       `yaml:"temperature"`     // in degrees Celsius; 0: no alarm
 	BalanceCPU     *float64       `yaml:"balance-cpu"`     // percent of a host from which guests are to move
 	BalanceMemory  *float64       `yaml:"balance-memory"`
+	BalanceAfter   *time.Duration `yaml:"balance-after"` // the time whose mean load counts for that
 	Guests         []Guest        `yaml:"guests"`
 }
 
@@ -45,6 +46,7 @@ const (
 	temperature    = 90
 	balanceCPU     = 80
 	balanceMemory  = 90
+	balanceAfter   = 10 * time.Minute
 	intervals      = 5 // of checkpoints
 )
 
@@ -69,6 +71,9 @@ func (t Thresholds) Check() error {
 	}
 	if !(least >= 0) {
 		return fmt.Errorf("thresholds: disk-latency, network-errors and temperature: use more than 0, or 0 for no alarm")
+	}
+	if after := first(balanceAfter, t.BalanceAfter); after < time.Second || after > time.Hour {
+		return fmt.Errorf("thresholds: balance-after %v: use 1s to 1h", after)
 	}
 	for name, percent := range percents {
 		if percent != nil && !(*percent >= 1 && *percent <= 100) {
@@ -112,6 +117,6 @@ func (t Thresholds) Late(guest string, interval time.Duration) time.Duration {
 }
 
 // Balance is the load of a host from which guests are to leave it.
-func (t Thresholds) Balance() balance.Load {
-	return balance.Load{CPU: first(balanceCPU, t.BalanceCPU) / 100, Memory: first(balanceMemory, t.BalanceMemory) / 100}
+func (t Thresholds) Balance() balance.Thresholds {
+	return balance.Thresholds{CPU: first(balanceCPU, t.BalanceCPU) / 100, Memory: first(balanceMemory, t.BalanceMemory) / 100, Window: first(balanceAfter, t.BalanceAfter)}
 }

@@ -110,12 +110,21 @@ func (w *Watch) Step(now time.Time, load api.Load) {
 			see(GuestMemory, g.VM, 100**g.MemoryUsed, from, from-5, fmt.Sprintf("%s uses %.0f %% of its memory", g.VM, 100**g.MemoryUsed))
 		}
 	}
+	if w.levels[[2]string{HostMemory, ""}] != nil && !w.stands(DiskSlow) {
+		worst = 0 // a host that is short of memory has slow disks
+	}
 	see(DiskSlow, "", worst, 1, 0.5, slow)
 	for key := range w.levels {
 		if !known[key] { // the guest has left or stopped, or its agent is silent
 			w.see(key[0], key[1], 0, 1, 1, settle, "")
 		}
 	}
+}
+
+// stands says whether an alarm about the host does.
+func (w *Watch) stands(kind string) bool {
+	l := w.levels[[2]string{kind, ""}]
+	return l != nil && l.on
 }
 
 func (w *Watch) stepDisk(now time.Time, used float64) {
@@ -134,7 +143,7 @@ func (w *Watch) stepDisk(now time.Time, used float64) {
 	}
 	w.see(DiskFilling, "", share, 1, 0.5, end, fmt.Sprintf("the file system with the disks of guests is %.0f %% full. It grew all the time in the last %s, and will be full in about %s",
 		100*used, hours(w.next.seen), hours(w.next.left)))
-	if l := w.levels[[2]string{DiskFilling, ""}]; l != nil && l.on {
+	if w.stands(DiskFilling) {
 		w.fullest = max(w.fullest, used)
 	} else {
 		w.fullest = 0

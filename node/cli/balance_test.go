@@ -1,0 +1,61 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// TestBalance: what the commands ask of an agent, and what people read of its answers.
+func TestBalance(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "s")
+	listener, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	asked, answers := make(chan string, 1), make(chan string, 1)
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		asked <- strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Method, r.URL.Path, body))
+		fmt.Fprint(w, <-answers)
+	})}
+	go server.Serve(listener)
+	defer server.Close()
+	for _, c := range []struct{ line, asks, answer, says string }{
+		{"balance", "GET /v1/balance",
+			`{"vm":"web","to":"b","bytes":1048576,"reason":"why","seconds":600,"stay":{"db":"it is pinned"},"hosts":[{"name":"a","cpu":0.9,"cpu_after":0.6,"needed_bytes":2048,"memory_bytes":1024}]}`,
+			"Move web to b: why.|`vmctl migrate web`|1.0 MiB|90 % -> 60 %|DOES NOT FIT|db stays: it is pinned.|are off"},
+		{"balance --auto on", `PUT /v1/balance/auto {"on":true}`, `{"auto":true,"reason":"why"}`, "Nothing to move: why.|are on"},
+		{"balance --auto=off", `PUT /v1/balance/auto {"on":false}`, `{}`, "are off"},
+		{"balance service set shop 10.0.0.80/24 --bridge br0 --port 80 --port 443 --to 10.0.0.81 --to 10.0.0.82 --check /up",
+			`POST /v1/services {"name":"shop","address":"10.0.0.80/24","bridge":"br0","ports":[80,443],"to":["10.0.0.81","10.0.0.82"],"check":"/up"}`, `{"name":"shop"}`, "shop is set"},
+		{"balance service ls", "GET /v1/services", `[{"name":"shop","node":"b","healthy":["10.0.0.81:80"],"problem":"one is down"}]`, "10.0.0.81:80|one is down"},
+		{"balance service rm shop", "DELETE /v1/services/shop", `{}`, "shop removed"},
+	} {
+		answers <- c.answer
+		code, out, problems := run("", append(words(c.line), "--socket", socket)...)
+		if code != 0 {
+			t.Fatalf("%s: exit code %d: %s", c.line, code, problems)
+		}
+		if got := <-asked; got != c.asks {
+			t.Errorf("%s asks %s", c.line, got)
+		}
+		for word := range strings.SplitSeq(c.says, "|") {
+			if !strings.Contains(out, word) {
+				t.Errorf("%s: no %q in\n%s", c.line, word, out)
+			}
+		}
+	}
+	for line, say := range map[string]string{
+		"balance --auto": "needs a value", "balance --auto maybe": "use on or off", "balance web": "unknown command", "balance service set shop": "ADDRESS/LENGTH is missing",
+		"balance --auto on service ls": "--auto",
+	} {
+		if code, _, problems := run("", append([]string{"--socket", socket + "-none"}, words(line)...)...); code != 2 || !strings.Contains(problems, say) {
+			t.Errorf("%s: exit code %d: %s", line, code, problems)
+		}
+	}
+}

@@ -1,0 +1,92 @@
+package e2e
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/e2e/lab"
+)
+
+// cli runs a command that must succeed.
+func (b *bench) cli(on *lab.Host, line string) string {
+	b.t.Helper()
+	out, err := on.CLI(b.t.Context(), strings.Fields(line)...)
+	b.must(err)
+	return out
+}
+
+// advises waits until a node's advice is to move a guest, or none, and has these words.
+func (b *bench) advises(on *lab.Host, guest string, words ...string) (advice api.Balance) {
+	b.t.Helper()
+	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
+		out, err := on.CLI(b.t.Context(), "--output", "json", "balance")
+		advice = api.Balance{}
+		if err = errors.Join(err, json.Unmarshal([]byte(out), &advice)); err != nil {
+			return err
+		}
+		for _, word := range words {
+			if !strings.Contains(out, word) {
+				return fmt.Errorf("no %q in %s", word, out)
+			}
+		}
+		if advice.VM != guest {
+			return fmt.Errorf("%q is to move, not %q: %s", advice.VM, guest, out)
+		}
+		return nil
+	}))
+	return advice
+}
+
+// TestBalance: of the guests of a host that is short of memory, the one that may move is named, and
+// moves only when its user has allowed that. It does not come back, and the others stay.
+func TestBalance(t *testing.T) {
+	b := lastBench(t, &kind{flags: []string{"--protection", "resume"}, prepare: func(l *lab.Lab) error {
+		const config = "thresholds: {balance-memory: 20, balance-after: 2s}\n"
+		return errors.Join(l.A.ConfigureMore(config), l.B.ConfigureMore(config))
+	}})
+	ctx := t.Context()
+	feign := func(onA, onB float64) {
+		b.must(errors.Join(lab.FeignLoad(ctx, b.A, onA), lab.FeignLoad(ctx, b.B, onB)))
+	}
+	b.cli(b.B, "vm create dns2 --memory 16M")
+	b.cli(b.A, "vm create dns1 --memory 16M --apart-from dns2 --start")
+	b.cli(b.A, "vm create fixed --memory 16M --pinned --start")
+	feign(0.15, 0.05)
+	b.advises(b.A, "", "both hosts are below")
+
+	feign(0.4, 0.05)
+	advice := b.advises(b.B, lab.GuestName, "it is pinned", "kept apart from dns2")
+	if h := advice.Hosts; advice.Auto || advice.To != b.B.Name || advice.Bytes < 16<<20 || !h[0].Fits || !h[1].Fits || h[0].MemoryAfter <= h[0].Memory {
+		t.Errorf("%+v", advice)
+	}
+	b.advises(b.A, lab.GuestName)
+	t.Log("\n" + b.cli(b.A, "balance"))
+	if v := b.synced(b.A); v.Owner != b.A.Name {
+		t.Fatal("it has moved by itself")
+	}
+
+	allowed := time.Now()
+	b.cli(b.B, "balance --auto on") // the other node moves guests, and has to hear of it
+	_, err := b.recorder.WaitOn(ctx, b.B.Name, allowed, 2*time.Minute)
+	b.must(err)
+	b.resumed(b.B, allowed)
+	b.event(b.A, "balance-moves")
+	b.synced(b.B)
+	b.advises(b.A, "", "none of its guests", "it is pinned", "kept apart from dns2")
+	feign(0.05, 0.4)
+	b.advises(b.A, "", "it was moved within the last 6 hours")
+	for name, owner := range map[string]*lab.Host{"dns1": b.A, "fixed": b.A, lab.GuestName: b.B} {
+		if v, err := b.A.API().VM(ctx, name); err != nil || v.Owner != owner.Name || v.State != "running" {
+			t.Errorf("%s is %s on %s: %v", name, v.State, v.Owner, err)
+		}
+	}
+	used, err := b.B.API().Usage(ctx)
+	if err != nil || len(used.Guests) != 1 || used.Guests[0].CPUs != 1 || used.Guests[0].DiskBytes == 0 {
+		t.Errorf("what decisions and thresholds rest on: %+v, %v", used.Guests, err)
+	}
+}
