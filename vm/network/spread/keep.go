@@ -1,7 +1,6 @@
 package spread
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -15,7 +14,6 @@ import (
 
 const (
 	round     = time.Second / 2 // from one question to the next
-	silences  = 3               // in a row, after which the address is nobody's
 	failures  = 3               // in a row, after which an instance is down
 	checkTime = time.Second     // that it has to answer
 )
@@ -47,23 +45,24 @@ func keep(ctx context.Context, node string, service func() *Service, tell func(S
 		return err
 	}
 	defer s.close()
+	if err := s.route(nil); err != nil {
+		return err
+	}
 	var state State
 	var routed []netip.AddrPort
-	failed := map[netip.AddrPort]int{}
-	for silent := 0; ctx.Err() == nil && service().Place == place; silent++ {
-		other, err := s.ask(state.Here && silent%(10*silences) <= 2*silences)
-		ours := bytes.HasPrefix(other, maker)
-		if other != nil {
-			silent = 0
-		}
-		if here := silent >= silences || state.Here && (other == nil || ours && bytes.Compare(s.mac, other) < 0); err == nil && here != state.Here {
-			state.Here, err = here, s.hold(here)
-		}
+	failed, c := map[netip.AddrPort]int{}, claim{mac: s.mac}
+	for ctx.Err() == nil && service().Place == place {
+		h, err := s.ask(c.announces())
 		if err != nil {
 			return err
 		}
-		if state.Healthy, state.Problem = nil, ""; other != nil && !ours {
-			state.Problem = fmt.Sprintf("another machine has its address: %v", other)
+		if c.step(h); c.here != state.Here {
+			if err := s.hold(c.here); err != nil {
+				return err
+			}
+		}
+		if state = (State{Here: c.here}); h.holder != nil && !ours(h.holder) {
+			state.Problem = fmt.Sprintf("another machine has its address: %v", h.holder)
 		}
 		if state.Here {
 			healthy, down := s.check(ctx, service(), failed)

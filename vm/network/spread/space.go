@@ -23,9 +23,6 @@ import (
 	"vmctl/vm/network"
 )
 
-// maker begins the MAC addresses of services.
-var maker = []byte{0x52, 0x56}
-
 // space is a service's namespace on this host.
 type space struct {
 	Place
@@ -40,6 +37,13 @@ type space struct {
 // elsewhere runs f on a thread that it may take to another namespace.
 func elsewhere(f func() error) error {
 	runtime.LockOSThread()
+	if unix.Gettid() == unix.Getpid() {
+		// The first thread stands for the process in /proc/net. While it is held, a goroutine gets another.
+		defer runtime.UnlockOSThread()
+		done := make(chan error)
+		go func() { done <- elsewhere(f) }()
+		return <-done
+	}
 	home, err := netns.Get()
 	if err == nil {
 		defer home.Close()
@@ -98,9 +102,9 @@ func (s *space) close() {
 }
 
 // ask asks who has the address, and listens for a round. announce: it says first that it is here.
-func (s *space) ask(announce bool) (other net.HardwareAddr, err error) {
+func (s *space) ask(announce bool) (h heard, err error) {
 	if port, err := netlink.LinkByName(s.port); err != nil || port.Attrs().MasterIndex == 0 {
-		return nil, fmt.Errorf("it is off the bridge %s", s.Bridge)
+		return h, fmt.Errorf("it is off the bridge %s", s.Bridge)
 	}
 	address := s.Address.Addr().AsSlice()
 	request := func(from []byte) {
@@ -110,17 +114,24 @@ func (s *space) ask(announce bool) (other net.HardwareAddr, err error) {
 	if request(make([]byte, 4)); announce {
 		request(address)
 	}
-	frame := make([]byte, 64)
-	for err = s.arp.SetDeadline(time.Now().Add(round)); err == nil; {
+	frame, end := make([]byte, 64), time.Now().Add(round)
+	for err = s.arp.SetDeadline(end); err == nil; {
 		var n int
-		if n, err = s.arp.Read(frame); n >= 42 && bytes.Equal(frame[28:32], address) && !bytes.Equal(frame[22:28], s.mac) {
-			other = slices.Clone(frame[22:28])
+		if n, err = s.arp.Read(frame); n < 42 {
+			continue
+		}
+		switch mac, from, to := frame[22:28], frame[28:32], frame[38:42]; {
+		case bytes.Equal(mac, s.mac):
+		case bytes.Equal(from, address):
+			h.holder = slices.Clone(mac)
+		case ours(mac) && bytes.Equal(from, make([]byte, 4)) && bytes.Equal(to, address):
+			h.rival = slices.Clone(mac)
 		}
 	}
-	if errors.Is(err, os.ErrDeadlineExceeded) {
+	if h.late = time.Since(end) > round; errors.Is(err, os.ErrDeadlineExceeded) {
 		err = s.arp.SetDeadline(time.Time{})
 	}
-	return other, err
+	return h, err
 }
 
 // hold takes the address, or lets it go.

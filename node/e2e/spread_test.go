@@ -1,0 +1,144 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os/exec"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/e2e/lab"
+)
+
+const serviceAddr = "10.77.0.80"
+
+// instance is a server on the switch that answers with its address, and fails its check when it is sick.
+func (b *bench) instance(addr string) (sick *atomic.Bool) {
+	b.t.Helper()
+	b.must(exec.Command("ip", "-n", b.SwitchNS(), "addr", "add", addr+"/24", "dev", "sw0").Run())
+	var listener net.Listener
+	b.must(lab.InNamespace(b.SwitchNS(), func() (err error) { listener, err = net.Listen("tcp", addr+":80"); return err }))
+	sick = new(atomic.Bool)
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/health" && sick.Load() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		fmt.Fprint(w, addr)
+	})}
+	go server.Serve(listener)
+	b.t.Cleanup(func() { server.Close() })
+	return sick
+}
+
+// spreadOver waits until 12 connections to the service go to these in equal parts.
+func (b *bench) spreadOver(want ...string) {
+	b.t.Helper()
+	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
+		failed := lab.InNamespace(b.SwitchNS(), func() error {
+			conn, err = (&net.Dialer{Timeout: 300 * time.Millisecond}).DialContext(ctx, network, addr)
+			return err
+		})
+		return conn, failed
+	}}}
+	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
+		got := map[string]int{}
+		for range 12 {
+			answer, err := client.Get("http://" + serviceAddr)
+			if err != nil {
+				return err
+			}
+			who, _ := io.ReadAll(answer.Body)
+			answer.Body.Close()
+			if strings.Contains(string(who), b.first.Token) {
+				who = []byte(lab.GuestAddr)
+			}
+			got[string(who)]++
+		}
+		for _, one := range want {
+			if got[one] != 12/len(want) {
+				return fmt.Errorf("connections went to %v, not to %v", got, want)
+			}
+		}
+		return nil
+	}))
+}
+
+// holds waits until a node says that one has the address.
+func (b *bench) holds(asked *lab.Host) (holder, other *lab.Host) {
+	b.t.Helper()
+	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
+		all, err := api.Loads{Client: asked.API()}.Services(b.t.Context())
+		if err != nil || len(all) != 1 || all[0].Node == "" {
+			return errors.Join(err, fmt.Errorf("services: %+v", all))
+		}
+		if holder, other = b.A, b.B; all[0].Node == b.B.Name {
+			holder, other = b.B, b.A
+		}
+		return nil
+	}))
+	return holder, other
+}
+
+// TestSpread: connections to a service go to a guest and two other instances in turn, and to none that
+// fails its check. The address outlives its host, and one host answers at it at a time.
+func TestSpread(t *testing.T) {
+	const second, third = "10.77.0.81", "10.77.0.82"
+	b := newBench(t, "--protection", "resume")
+	b.instance(second)
+	sick := b.instance(third)
+	answers, err := lab.HearHolders(b.Lab, serviceAddr)
+	b.must(err)
+	defer answers.Close()
+	turns := func(want int) {
+		t.Helper()
+		if got := answers.Turns(); len(got) != want {
+			t.Fatalf("the address was answered by %q in turn; want %d turns", got, want)
+		}
+	}
+	b.cli(b.A, "balance service set web "+serviceAddr+"/24 --bridge br0 --port 80 --check /health --to "+lab.GuestAddr+" --to "+second+" --to "+third)
+	b.spreadOver(lab.GuestAddr, second, third)
+	holder, other := b.holds(b.B)
+
+	sick.Store(true)
+	b.spreadOver(lab.GuestAddr, second)
+	b.alarm(holder, "service-degraded", true)
+	if list := b.cli(other, "balance service ls"); !strings.Contains(list, "no good answer from "+third+":80") {
+		t.Error(list)
+	}
+	sick.Store(false)
+	b.spreadOver(lab.GuestAddr, second, third)
+	b.alarm(holder, "service-degraded", false)
+	turns(1)
+
+	b.synced(b.A)
+	cut := b.powerCut(holder)
+	b.must(lab.Eventually(t.Context(), time.Minute, func() error {
+		if len(answers.Turns()) < 2 {
+			return errors.New("nobody takes the address")
+		}
+		return nil
+	}))
+	t.Logf("the address moved from %s to %s in %v", holder.Name, other.Name, time.Since(cut).Round(time.Second/10))
+	b.spreadOver(lab.GuestAddr, second, third)
+	b.must(holder.PowerOn(t.Context()))
+	time.Sleep(4 * time.Second) // in which it would take the address back
+	if now, _ := b.holds(holder); now != other {
+		t.Error("the host that is back has taken the address")
+	}
+	turns(2)
+
+	b.cli(holder, "balance service rm web")
+	b.must(lab.Eventually(t.Context(), time.Minute, func() error {
+		if answers.Silent() < 3*time.Second {
+			return errors.New("the address of a removed service is answered")
+		}
+		return nil
+	}))
+}
