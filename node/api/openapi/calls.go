@@ -20,7 +20,7 @@ type (
 	octets  struct{}
 	upgrade struct{}
 
-	promotion struct {
+	promoting struct {
 		ConfirmPeerOff bool `json:"confirm_peer_off"`
 	}
 	founding struct {
@@ -41,7 +41,7 @@ func Calls() []Call {
 		{"GET /v1/status", api.Look, "am I protected?", nil, api.Status{}, ""},
 		{"GET /v1/ha", api.Look, "the guests as the lease core sees them", nil, api.HAStatus{}, ""},
 		{"GET /v1/ha/{vm}", api.Look, "why a guest is where it is", nil, api.Why{}, ""},
-		{"POST /v1/ha/{vm}/promote", api.Administer, "take a guest over by hand", promotion{}, api.VM{}, ""},
+		{"POST /v1/ha/{vm}/promote", api.Administer, "take a guest over by hand", promoting{}, api.VM{}, ""},
 		{"GET /v1/what-if", api.Look, "what becomes of the guests if a node or the witness is lost", nil, []api.Outlook{}, "lost"},
 		{"GET /v1/events", api.Look, "events, with follow as they happen", nil, lines{api.Event{}}, "vm since follow? peer?"},
 		{"GET /v1/usage", api.Look, "counters of a node and its guests", nil, api.NodeUsage{}, "peer?"},

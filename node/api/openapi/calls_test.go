@@ -1,14 +1,15 @@
 package openapi
 
 import (
+	"log/slog"
 	"slices"
 	"testing"
 
 	"vmctl/node/api"
 )
 
-// The answers of a real pair are held against the document in node/e2e/console.
-func TestEveryCallIsListed(t *testing.T) {
+// everything serves all calls, and fails in each as soon as it has read the request.
+func everything() *api.Backend {
 	var all struct {
 		api.Snapshotter
 		api.BackupKeeper
@@ -17,7 +18,11 @@ func TestEveryCallIsListed(t *testing.T) {
 		api.Historian
 		api.ImageKeeper
 	}
-	served := (&api.Backend{Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all}).Patterns()
+	return &api.Backend{Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all, Log: slog.New(slog.DiscardHandler)}
+}
+
+func TestEveryCallIsListed(t *testing.T) {
+	served := everything().Patterns()
 	for _, c := range Calls() {
 		if !slices.Contains(served, c.Pattern) {
 			t.Errorf("%s is not served, or is listed twice", c.Pattern)

@@ -17,7 +17,13 @@ type object = map[string]any
 
 // Document is the API in OpenAPI 3.0.
 func Document() ([]byte, error) {
-	paths, types := map[string]object{}, schemas{}
+	paths, types := map[string]object{}, schemas{named: map[string]object{}}
+	for _, c := range Calls() { // first: of these no field is required
+		if c.in != nil {
+			types.of(reflect.TypeOf(c.in))
+		}
+	}
+	types.answers = true
 	for _, c := range Calls() {
 		method, at, _ := strings.Cut(c.Pattern, " ")
 		if paths[at] == nil {
@@ -27,7 +33,7 @@ func Document() ([]byte, error) {
 	}
 	return json.MarshalIndent(object{
 		"openapi": "3.0.3", "info": object{"title": "vmctl", "version": "1"}, "paths": paths, "security": []object{{"token": []string{}}},
-		"components": object{"schemas": types, "securitySchemes": object{"token": object{"type": "http", "scheme": "bearer"}}},
+		"components": object{"schemas": types.named, "securitySchemes": object{"token": object{"type": "http", "scheme": "bearer"}}},
 	}, "", " ")
 }
 
@@ -36,7 +42,10 @@ type failure struct {
 }
 
 // schemas are those of named structures.
-type schemas map[string]object
+type schemas struct {
+	named   map[string]object
+	answers bool // those that are added are in no request
+}
 
 func (s schemas) body(description, kind string, value any) object {
 	return object{"description": description, "content": object{"application/" + kind: object{"schema": s.of(reflect.TypeOf(value))}}}
@@ -57,7 +66,8 @@ func (s schemas) operation(c Call) object {
 	case nil:
 		answers["200"] = s.body("done", "json", object{})
 	case lines:
-		answers["200"] = s.body("one object a line; the last may be a failure", "x-ndjson", out.of)
+		line := object{"anyOf": []object{s.of(reflect.TypeOf(out.of)), s.of(reflect.TypeFor[failure]())}}
+		answers["200"] = object{"description": "one object a line; the last may be a failure", "content": object{"application/x-ndjson": object{"schema": line}}}
 	case octets:
 		answers["200"] = s.body("bytes", "octet-stream", "")
 	case upgrade:
@@ -100,9 +110,12 @@ func (s schemas) of(t reflect.Type) object {
 		if from := path.Base(t.PkgPath()); !strings.HasSuffix(from, "api") {
 			name = from + name
 		}
-		if name = strings.ToUpper(name[:1]) + name[1:]; s[name] == nil {
-			s[name] = object{"type": "object"}
-			s[name]["properties"] = s.fields(t)
+		if name = strings.ToUpper(name[:1]) + name[1:]; s.named[name] == nil {
+			s.named[name] = object{"type": "object"}
+			fields, always := s.fields(t)
+			if s.named[name]["properties"] = fields; s.answers && len(always) > 0 {
+				s.named[name]["required"] = always
+			}
 		}
 		return object{"$ref": "#/components/schemas/" + name}
 	case reflect.String:
@@ -117,18 +130,26 @@ func (s schemas) of(t reflect.Type) object {
 	return object{"type": "integer", "format": "int64"}
 }
 
-func (s schemas) fields(t reflect.Type) object {
-	fields := object{}
+// fields are those of a structure, and the names of those that are never left out.
+func (s schemas) fields(t reflect.Type) (fields object, always []string) {
+	fields = object{}
 	for f := range t.Fields() {
-		switch name, _, _ := strings.Cut(f.Tag.Get("json"), ","); {
+		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
+		switch {
 		case name == "-" || !f.IsExported():
+			continue
 		case name == "" && f.Anonymous:
-			maps.Copy(fields, s.fields(f.Type))
+			inner, more := s.fields(f.Type)
+			maps.Copy(fields, inner)
+			always = append(always, more...)
+			continue
 		case name == "spec":
-			fields[name] = s.of(reflect.TypeFor[vm.Spec]())
-		default:
-			fields[cmp.Or(name, f.Name)] = s.of(f.Type)
+			f.Type = reflect.TypeFor[vm.Spec]()
+		}
+		name = cmp.Or(name, f.Name)
+		if fields[name] = s.of(f.Type); !strings.Contains(options, "omit") {
+			always = append(always, name)
 		}
 	}
-	return fields
+	return fields, always
 }
