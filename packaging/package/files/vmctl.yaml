@@ -70,20 +70,36 @@
 
 # When load is an alarm: percent of the host's processors that are busy, percent of its
 # memory that a guest uses, time until the guests' disks have no room, age of a guest's
-# newest checkpoint. Single guests may have others. With 100 percent, or a time of 0, there
-# is no alarm.
+# newest checkpoint, percent of the time that programs wait for memory, degrees Celsius,
+# errors of network cards in a minute, time of a request to a guest's disk, percent of a
+# guest's processors. Single guests may have others. With 100 percent, or with 0 for the
+# rest, there is no alarm.
+# From balance-cpu or balance-memory percent of a host, `vmctl balance` looks for a guest
+# to move. It takes the mean load of processors over balance-after.
 #thresholds:
 #  host-cpu: 90
 #  guest-memory: 95
 #  disk-full: 3d
 #  checkpoint-age: 10s
+#  memory-pressure: 10
+#  temperature: 90
+#  network-errors: 10
+#  disk-latency: 500ms
+#  guest-cpu: 100
+#  balance-cpu: 80
+#  balance-memory: 90
+#  balance-after: 10m
 #  guests:
 #    - vm: db
 #      memory: 99
+#      cpu: 90
+#      disk-latency: 2s
 
 # Who is notified of every event, and of the beginning and end of every alarm.
 # - webhook gets JSON by POST. vmctl repeats it until the server accepts it, and signs it
 # if there is a secret_file (a file that only root may read).
+# - mail goes to a server: smtp:// with STARTTLS, or smtps://. Default: this host. The
+# secret_file has the password of the user.
 # - exec starts a program, with the same JSON on its standard input.
 # - syslog writes to journald or /dev/log.
 # With `least: alarm`, a target gets only alarms. Test your targets with
@@ -96,6 +112,12 @@
 #notify:
 #  - webhook: https://alerts.example/vmctl
 #    secret_file: /etc/vmctl/webhook.secret
+#    least: alarm
+#  - mail: anna@example.org, ben@example.org
+#    from: vmctl@example.org
+#    server: smtp://mail.example.org:587
+#    user: vmctl
+#    secret_file: /etc/vmctl/mail.secret
 #    least: alarm
 #  - exec: /usr/local/sbin/page-me
 #  - syslog: true
