@@ -1,0 +1,107 @@
+package ansible
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/e2e/lab"
+)
+
+// TestPlaybook makes a pair, its witness and a protected guest, and changes that. No second run
+// changes anything, by Ansible's word and by the agents' own events.
+func TestPlaybook(t *testing.T) {
+	ctx, dir, must := t.Context(), t.TempDir(), func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	root, err := filepath.Abs("../../..")
+	must(err)
+	binary, files, err := lab.Build(ctx, root, dir)
+	must(err)
+	l, err := lab.New(ctx, binary, t.Logf)
+	must(err)
+	defer l.Close()
+	must(errors.Join(l.A.PowerOn(ctx), l.B.PowerOn(ctx), l.W.PowerOn(ctx)))
+
+	type object = map[string]any
+	inventory, err := json.Marshal(object{"all": object{
+		"hosts":    object{"w": nil},
+		"children": object{"nodes": object{"hosts": object{"a": object{"vmctl_socket": l.A.Socket()}, "b": object{"vmctl_socket": l.B.Socket()}}}},
+		"vars": object{
+			"ansible_connection": "local", "ansible_python_interpreter": "/usr/bin/python3", "ansible_pipelining": true,
+			"vmctl_cluster": "shop", "vmctl_witness": "w", "vmctl_witness_address": l.W.Addr + ":7441", "vmctl_witness_state_dir": l.W.Dir(),
+			"kernel": files.Kernel, "initrd": files.Initrd, "image": files.Disk, "line": lab.KernelLine(),
+		},
+	}})
+	must(errors.Join(err, os.WriteFile(filepath.Join(dir, "hosts.json"), inventory, 0o600)))
+	run := func(program string, args ...string) (string, error) {
+		cmd := exec.CommandContext(ctx, program, args...)
+		cmd.Env = append(os.Environ(), "HOME="+dir, "PATH="+dir+":"+os.Getenv("PATH"), "LC_ALL=C.UTF-8", "ANSIBLE_REMOTE_TMP="+dir, "ANSIBLE_INVENTORY="+filepath.Join(dir, "hosts.json"))
+		out, err := cmd.CombinedOutput()
+		return string(out), err
+	}
+	for _, line := range [][]string{{"ansible-galaxy", "collection", "install", "--offline", filepath.Join(root, "packaging/ansible")}, {"ansible-doc", "vmctl.hosts.guest", "vmctl.hosts.cluster"}} {
+		if out, err := run(line[0], line[1:]...); err != nil {
+			t.Fatalf("%s: %v\n%s", line[0], err, out)
+		}
+	}
+	// done are the events of what users do.
+	done := func() (kinds []string) {
+		for _, h := range []*lab.Host{l.A, l.B} {
+			must(h.API().Events(ctx, api.EventFilter{}, func(e api.Event) error {
+				if regexp.MustCompile(`^(cluster-|witness-added|disk-resized|guest-(created|changed|started|stopped|removed))`).MatchString(e.Kind) {
+					kinds = append(kinds, e.Kind)
+				}
+				return nil
+			}))
+		}
+		return kinds
+	}
+	play := func(says, does bool, args ...string) {
+		t.Helper()
+		before := done()
+		out, err := run("ansible-playbook", append(args, "testdata/site.yml", "-v")...)
+		if err != nil || regexp.MustCompile(`changed=[1-9]`).MatchString(out) != says || reflect.DeepEqual(before, done()) == does || regexp.MustCompile(`vmctl-[\w-]{30}`).MatchString(out) {
+			t.Fatalf("%q: %v; events %q after %q\n%s", args, err, done(), before, out)
+		}
+		t.Logf("%q: %q", args, regexp.MustCompile(`ok=\d+ +changed=\d+`).FindAllString(out, -1))
+	}
+	twice := func(args ...string) {
+		t.Helper()
+		play(true, true, args...)
+		play(false, false, args...)
+	}
+	play(true, false, "--check")
+	twice()
+	first, err := l.A.WaitState(ctx, 2*time.Minute, lab.Synced)
+	must(err)
+	_, err = l.WaitAnswer(ctx, 2*time.Minute)
+	must(err)
+	if status, err := l.B.API().Status(ctx); err != nil || len(status.Cluster.Members) != 2 || status.Cluster.Witness == nil {
+		t.Fatalf("%+v, %v", status.Cluster, err)
+	}
+
+	_, err = l.A.CLI(ctx, "migrate", lab.GuestName) // the play asks a, wherever the guest is
+	must(err)
+	twice("-t", "guest", "-e", `{"pinned": true}`)
+	twice("-t", "guest", "-e", `{"state": "stopped", "memory": "160M", "more": [{"size": "2M"}]}`)
+	twice("-t", "guest", "-e", `{"state": "stopped", "memory": "160M", "more": [{"size": "4M"}]}`)
+	if v, err := l.B.Show(ctx); err != nil || v.UUID != first.UUID || v.Owner != "b" || v.Run || v.Memory != "160MiB" || len(v.Disks) != 2 {
+		t.Errorf("%+v, %v", v, err)
+	}
+	if out, err := run("ansible-playbook", "testdata/site.yml", "-e", "vmctl_cluster=other"); err == nil || !strings.Contains(out, "it is one of shop") {
+		t.Errorf("another cluster: %v\n%s", err, out)
+	}
+	twice("-t", "guest", "-e", "state=absent")
+}

@@ -1,0 +1,49 @@
+#!/usr/bin/python
+
+DOCUMENTATION = """
+module: cluster
+short_description: Make a node a member of a cluster
+description:
+  - Founds the cluster, or joins it. A node in another cluster is an error; it never leaves one.
+  - The role vmctl.hosts.pair uses it, and fetches the tokens.
+options:
+  name: {description: Name of the cluster., type: str, required: true}
+  join: {description: Address and port of the other node. Without it the cluster is founded., type: str}
+  witness: {description: Address and port of the witness that the cluster is to have., type: str}
+  token: {description: Of the other node or of the witness; needed only for a change., type: str}
+  socket: {description: Socket of the agent., type: path, default: /run/vmctl/vmctl.sock}
+author: the maintainers of vmctl
+"""
+
+RETURN = """
+cluster: {description: As in vmctl status; null in check mode without one., type: dict, returned: success}
+"""
+
+from ansible.module_utils.basic import AnsibleModule
+from ansible_collections.vmctl.hosts.plugins.module_utils.agent import SOCKET, Agent
+
+
+def main():
+    module = AnsibleModule(
+        dict(name=dict(required=True), join=dict(), witness=dict(), token=dict(no_log=True), socket=SOCKET),
+        mutually_exclusive=[("join", "witness")],
+        supports_check_mode=True,
+    )
+    agent, wanted = Agent(module), module.params
+    cluster = agent.call("GET", "/status")["cluster"]
+    if not cluster and wanted["join"]:
+        cluster = agent.change("POST", "/cluster/join", dict(addr=wanted["join"], token=wanted["token"]))
+    elif not cluster:
+        cluster = agent.change("POST", "/cluster/init", dict(name=wanted["name"]))
+    if cluster and cluster["name"] != wanted["name"]:
+        agent.fail("make this node a member of %s: it is one of %s. Use that name, or `vmctl cluster leave`." % (wanted["name"], cluster["name"]))
+    witness = cluster.get("witness")
+    if wanted["witness"] and not witness:
+        agent.change("POST", "/witness", dict(addr=wanted["witness"], token=wanted["token"]))
+    elif wanted["witness"] and witness["addr"] != wanted["witness"]:
+        agent.fail("add the witness %s: the cluster has %s. Use that, or `vmctl witness remove`." % (wanted["witness"], witness["addr"]))
+    module.exit_json(changed=agent.changed, cluster=agent.call("GET", "/status")["cluster"])
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,116 @@
+#!/usr/bin/python
+
+DOCUMENTATION = """
+module: guest
+short_description: Create, change, start, stop and remove a guest
+description:
+  - Run it on one node; it finds the guest on either. Words that the spec leaves out stay as they are.
+  - Disks are added and grow, and are never removed.
+  - kernel, initrd, cloud_init and the image of a disk count only when they are first made.
+options:
+  name: {description: Name of the guest., type: str, required: true}
+  spec: {description: The words of a spec file. Files are those of the node., type: dict, default: {}}
+  state:
+    description: With present it is neither started nor stopped. absent removes its disks, too.
+    type: str
+    choices: [present, started, stopped, absent]
+    default: present
+  socket: {description: Socket of the agent., type: path, default: /run/vmctl/vmctl.sock}
+author: the maintainers of vmctl
+"""
+
+EXAMPLES = """
+- vmctl.hosts.guest:
+    name: till
+    state: started
+    spec:
+      memory: 2G
+      disks: [{image: /srv/debian.qcow2, size: 20G}]
+      nics: [{bridge: br0}]
+      protection: {level: resume}
+"""
+
+RETURN = """
+vm: {description: As in vmctl vm show but without spec; null if there is none., type: dict, returned: success}
+"""
+
+import re
+from fractions import Fraction
+from urllib.parse import quote
+
+from ansible.module_utils.basic import AnsibleModule
+from ansible_collections.vmctl.hosts.plugins.module_utils.agent import SOCKET, Agent
+
+ONCE = ("kernel", "initrd", "cloud_init", "disks")
+SIZES = ("memory", "max_memory", "size", "resync_rate")
+
+
+def size(value):
+    """Is the bytes of a size. What is none is left for the agent to refuse."""
+    found = re.fullmatch(r"(\d+(?:\.\d+)?) *(?:([KMGTP])(?:IB)?|B)?", str(value).upper())
+    return Fraction(found[1]) * 1024 ** " KMGTP".index(found[2] or " ") if found else value
+
+
+def holds(wanted, has, word=""):
+    """Says whether a spec has all that is wanted. It leaves out what is empty."""
+    if isinstance(wanted, dict):
+        return all(holds(value, (has or {}).get(key), key) for key, value in wanted.items())
+    if isinstance(wanted, list):
+        return len(wanted) == len(has or []) and all(holds(w, h) for w, h in zip(wanted, has or []))
+    if word in SIZES or word.endswith("_bytes"):
+        return size(wanted) == size(has or 0)
+    return wanted == has or (has is None and not wanted and word not in ("standby", "pvpanic", "rng", "guest_agent"))
+
+
+def refit(agent, path, spec, has):
+    change = {word: value for word, value in spec.items() if word not in ONCE and not holds(value, has.get(word), word)}
+    for card, was in zip(change.get("nics") or [], has.get("nics", [])):
+        card.setdefault("mac", was["mac"])  # the list is replaced whole
+    if change:
+        before = agent.changed
+        if agent.change("PATCH", path, change).get("spec") == has:  # it was said in other words
+            agent.changed = before
+    disks = has.get("disks", [])
+    for i, disk in enumerate(spec.get("disks") or []):
+        was = next((d for d in disks if d["name"] == disk.get("name", "disk%d" % i)), None)
+        if not was:
+            agent.change("POST", path + "/disks", dict(disk, name=disk.get("name", "disk%d" % i)))
+        elif "size" in disk and size(disk["size"]) != size(was.get("size")):
+            agent.change("POST", "%s/disks/%s/resize" % (path, was["name"]), dict(size=str(disk["size"])))
+
+
+def main():
+    module = AnsibleModule(
+        dict(
+            name=dict(required=True),
+            spec=dict(type="dict", default={}),
+            state=dict(choices=["present", "started", "stopped", "absent"], default="present"),
+            socket=SOCKET,
+        ),
+        supports_check_mode=True,
+    )
+    agent, name, spec, state = Agent(module), module.params["name"], module.params["spec"], module.params["state"]
+    path = "/vms/" + quote(name, safe="")
+    vm = agent.call("GET", path, missing_ok=True)
+    if state == "absent":
+        if vm and vm["run"]:
+            agent.change("POST", path + "/kill")
+        if vm:
+            agent.change("DELETE", path)
+    else:
+        if vm and vm["run"] and state == "stopped":  # first: more can be changed then
+            agent.change("POST", path + "/stop")
+        if vm:
+            refit(agent, path, spec, vm["spec"])
+        else:
+            agent.change("POST", "/vms", dict(spec, name=name))
+        if state == "started" and not (vm and vm["run"]):
+            agent.change("POST", path + "/start")
+    vm = agent.call("GET", path, missing_ok=True)
+    if vm:
+        vm.pop("spec", None)  # cloud_init has secrets
+    module.exit_json(changed=agent.changed, vm=vm)
+
+
+if __name__ == "__main__":
+    main()
