@@ -150,6 +150,12 @@ test-cloud: PACKAGES += mtools fdisk openssh-client openssh-server isolinux sysl
 test-cloud: deps
 	go test -count=1 -vet=off -timeout 60m -v ./node/e2e/cloud | grep -v '^=== '
 
+# The Ansible collection makes a pair and a guest in the lab, twice.
+.PHONY: test-ansible
+test-ansible: PACKAGES += ansible-core
+test-ansible: guest
+	go test -count=1 -vet=off -ldflags=-w -v ./node/e2e/ansible | grep -v '^=== '
+
 # Random faults: three minutes of them in `make test`, 60 and more here.
 CHAOS ?= -chaos.time=30m -chaos.faults=60
 .PHONY: chaos
@@ -159,6 +165,11 @@ chaos: guest
 .PHONY: bench
 bench: deps guest
 	go run ./node/e2e/bench
+
+# What a scrape of metrics costs a host with 50 guests.
+.PHONY: bench-metrics
+bench-metrics: guest
+	go test -vet=off -run '^$$' -bench Scrape -benchtime 30x ./node/e2e
 
 # One witness for up to a thousand pairs: no guests, no QEMU.
 .PHONY: bench-witness
