@@ -12,6 +12,7 @@ import (
 	"vmctl/node/commands/images"
 	"vmctl/node/commands/measures"
 	"vmctl/node/commands/outlook"
+	"vmctl/node/commands/standing"
 	"vmctl/node/pair"
 	"vmctl/node/records"
 	"vmctl/node/standby"
@@ -27,6 +28,7 @@ func (n *Node) backend() *api.Backend {
 		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: measuresOf(n), Historian: n.history,
 		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: outlook.Outlook{Commands: n.commands},
+		Alarmer:  standing.Alarms{Commands: n.commands},
 		Fitter:   &hardware.Hardware{Commands: commands.Beside{Commands: n.commands}},
 		Images:   &images.Images{Library: &library.Library{Dir: filepath.Join(n.config.StateDir, "images")}},
 		Exporter: &exports.Exports{Commands: commands.Beside{Commands: n.commands}, Snapshots: n.snapshotter},

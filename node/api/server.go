@@ -50,6 +50,7 @@ type Backend struct {
 	Balancer    Balancer
 	Forecaster  Forecaster
 	Gatekeeper  Gatekeeper
+	Alarmer     Alarmer
 }
 
 // Handler serves the API.
@@ -79,6 +80,7 @@ func (b *Backend) routes() *routes {
 	mux := new(routes)
 	b.balanceRoutes(mux)
 	b.consoleRoutes(mux)
+	b.alarmRoutes(mux)
 	b.nodeRoutes(mux)
 	b.machineRoutes(mux)
 	b.hardwareRoutes(mux)

@@ -39,6 +39,7 @@ type (
 func Calls() []Call {
 	return []Call{
 		{"GET /v1/status", api.Look, "am I protected?", nil, api.Status{}, ""},
+		{"GET /v1/alarms", api.Look, "the alarms of both nodes", nil, []api.NodeAlarms{}, ""},
 		{"GET /v1/ha", api.Look, "the guests as the lease core sees them", nil, api.HAStatus{}, ""},
 		{"GET /v1/ha/{vm}", api.Look, "why a guest is where it is", nil, api.Why{}, ""},
 		{"POST /v1/ha/{vm}/promote", api.Administer, "take a guest over by hand", promoting{}, api.VM{}, ""},
