@@ -28,6 +28,11 @@ func thirdParty(ctx context.Context, root string) ([]byte, error) {
 	}
 	directory, version, _ := strings.Cut(goroot, "\n")
 	modules := append(strings.Split(strings.TrimSpace(string(listed)), "\n"), "Go "+version+" "+directory)
+	scripts, err := vendored(root)
+	if err != nil {
+		return nil, err
+	}
+	modules = append(modules, scripts...)
 	slices.Sort(modules)
 	var notices bytes.Buffer
 	for _, module := range slices.Compact(modules) {
@@ -42,6 +47,23 @@ func thirdParty(ctx context.Context, root string) ([]byte, error) {
 		fmt.Fprintf(&notices, "%s\n%s %s\n\n%s\n", strings.Repeat("=", 78), parts[0], parts[1], bytes.TrimSpace(text))
 	}
 	return notices.Bytes(), nil
+}
+
+// vendored are the libraries of the web console's pages, as "name version directory".
+func vendored(root string) (libraries []string, err error) {
+	dir := filepath.Join(root, "node/web/pages/vendor")
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, fmt.Errorf("list the libraries of the web console: %w", err)
+	}
+	for _, entry := range entries {
+		version, err := os.ReadFile(filepath.Join(dir, entry.Name(), "VERSION"))
+		if err != nil {
+			return nil, fmt.Errorf("list the libraries of the web console: %w", err)
+		}
+		libraries = append(libraries, strings.TrimSpace(string(version))+" "+filepath.Join(dir, entry.Name()))
+	}
+	return libraries, nil
 }
 
 // licence is the text of all files in dir that are licences or notices.
