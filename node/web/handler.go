@@ -2,11 +2,9 @@ package web
 
 import (
 	"context"
-	"embed"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"net/http"
 	"net/netip"
@@ -18,9 +16,6 @@ import (
 	"vmctl/node/task"
 	"vmctl/node/web/access"
 )
-
-//go:embed pages
-var pages embed.FS
 
 // policy lets styles be inline, which the terminal needs; no script is.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; " +
@@ -37,8 +32,7 @@ const strangerBound = time.Minute
 
 func (s *Server) handler() http.Handler {
 	mux := http.NewServeMux()
-	files, _ := fs.Sub(pages, "pages") // it is embedded
-	mux.Handle("/", http.FileServerFS(files))
+	mux.HandleFunc("/", page)
 	mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		document, _ := openapi.Document() // a test makes it
 		answer(w, http.StatusOK, json.RawMessage(document))
@@ -56,7 +50,8 @@ func (s *Server) handler() http.Handler {
 		http.SetCookie(w, cookie(r, "", -1))
 		answer(w, http.StatusOK, nil)
 	})
-	mux.Handle("GET /lines/{vm}/{line}", s.only(api.Operate, s.line))
+	mux.Handle("GET /lines/{vm}/serial", s.only(api.Operate, s.line))
+	mux.Handle("GET /lines/{vm}/screen", s.only(api.Operate, s.line))
 	for _, call := range openapi.Calls() {
 		mux.Handle(call.Pattern, s.only(call.Role, s.passOn))
 	}
@@ -143,7 +138,7 @@ func (s *Server) only(role api.Role, serve func(http.ResponseWriter, *http.Reque
 			refuse(w, http.StatusForbidden, api.Errorf(forbidden, "%s may %s, and this needs the role %s", who.Name, who.Role, role))
 			return
 		}
-		if r.Method != http.MethodGet {
+		if r.Method != http.MethodGet && r.Method != http.MethodHead {
 			s.Record("requested", fmt.Sprintf("%s asks from %s: %s %.200s", who.Name, r.RemoteAddr, r.Method, r.URL.EscapedPath()))
 		}
 		until(w, time.Time{})

@@ -105,7 +105,7 @@ func (s *Server) line(w http.ResponseWriter, r *http.Request, who access.Person)
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	open := agent.Console
-	if r.PathValue("line") == "screen" {
+	if strings.HasSuffix(r.Pattern, "/screen") {
 		open = func(ctx context.Context, name string) (io.ReadWriteCloser, error) {
 			return api.OpenScreen(ctx, agent, name)
 		}

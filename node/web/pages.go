@@ -1,0 +1,49 @@
+package web
+
+import (
+	"bytes"
+	"compress/gzip"
+	"embed"
+	"io"
+	"net/http"
+	"path"
+	"strings"
+)
+
+//go:embed pages
+var pages embed.FS
+
+// kinds do not depend on the host's table of types: a browser runs no module of a wrong one.
+var kinds = map[string]string{
+	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".svg": "image/svg+xml",
+	".js": "text/javascript; charset=utf-8", ".mjs": "text/javascript; charset=utf-8",
+}
+
+// page serves a file of the pages. Libraries are embedded compressed.
+func page(w http.ResponseWriter, r *http.Request) {
+	name := path.Join("pages", r.URL.Path)
+	if r.URL.Path == "/" {
+		name = "pages/index.html"
+	}
+	content, err := pages.ReadFile(name)
+	packed := err != nil
+	if packed {
+		content, err = pages.ReadFile(name + ".gz")
+	}
+	kind, known := kinds[path.Ext(name)]
+	if err != nil || !known || r.Method != http.MethodGet && r.Method != http.MethodHead {
+		http.NotFound(w, r)
+		return
+	}
+	w.Header().Set("Content-Type", kind)
+	var body io.Reader = bytes.NewReader(content)
+	if packed && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+		w.Header().Set("Content-Encoding", "gzip")
+	} else if packed {
+		if body, err = gzip.NewReader(body); err != nil {
+			http.Error(w, "unpack "+name+": "+err.Error(), http.StatusInternalServerError)
+			return
+		}
+	}
+	_, _ = io.Copy(w, body) // nobody could be told
+}

@@ -1,0 +1,44 @@
+// Calls of the API. A failure is an Error with the API's message and hint.
+import { t } from '../words.js';
+
+let unknown = () => {};
+
+// whenUnknown says what to do when the session has ended.
+export function whenUnknown(then) { unknown = then; }
+
+const failure = said => Object.assign(new Error(said.message), said);
+
+export const ofGuest = (name, ...more) => '/v1/vms/' + [name, ...more].map(encodeURIComponent).join('/');
+
+export async function request(method, path, body, signal) {
+  let answer;
+  try {
+    answer = await fetch(path, { method, signal, body: body === undefined ? body : JSON.stringify(body) });
+  } catch (error) {
+    throw error.name === 'AbortError' ? error : new Error(t.noAnswer);
+  }
+  if (answer.ok) return answer;
+  if (answer.status === 401 && path !== '/session') unknown();
+  const said = await answer.json().catch(() => null);
+  throw failure(said?.error ?? { message: t.refused(answer.status) });
+}
+
+export const call = async (...what) => (await request(...what)).json();
+
+// stream hands on each line of an answer, and returns the last.
+export async function stream(method, path, body, signal, each) {
+  const reader = (await request(method, path, body, signal)).body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = '', last;
+  for (let piece; !(piece = await reader.read()).done;) {
+    const lines = (rest + piece.value).split('\n');
+    rest = lines.pop();
+    for (const line of lines) {
+      last = JSON.parse(line);
+      if (last.error) throw failure(last.error);
+      each(last);
+    }
+  }
+  return last;
+}
+
+export const lineOf = (name, which) => `wss://${location.host}/lines/${encodeURIComponent(name)}/${which}`;

@@ -1,0 +1,42 @@
+// Asking again and again, while somebody looks.
+import { useEffect, useState } from './ui.js';
+
+export const pause = ms => new Promise(done => setTimeout(done, ms));
+
+// A host without power refuses nothing: it is silent.
+const patience = 8000;
+const hiddenEvery = 20000;
+
+function rest(ms, signal) {
+  return new Promise(done => {
+    const over = new AbortController();
+    const wake = () => { over.abort(); clearTimeout(timer); done(); };
+    const timer = setTimeout(wake, document.hidden ? Math.max(ms, hiddenEvery) : ms);
+    document.addEventListener('visibilitychange', wake, { signal: over.signal });
+    signal.addEventListener('abort', wake, { signal: over.signal });
+  });
+}
+
+// usePoll gives { value, error, at }; value stays the last good one. It asks at once when a key
+// changes; without every, only then or after a failure; without ask, never.
+export function usePoll(ask, every, keys) {
+  const [state, setState] = useState({});
+  useEffect(() => {
+    if (!ask) return undefined;
+    const end = new AbortController();
+    (async () => {
+      while (!end.signal.aborted) {
+        try {
+          const value = await ask(AbortSignal.any([end.signal, AbortSignal.timeout(patience)]));
+          if (!end.signal.aborted) setState({ value, at: Date.now() });
+          if (!every) return;
+        } catch (error) {
+          if (!end.signal.aborted) setState(was => ({ ...was, error }));
+        }
+        await rest(every || patience, end.signal);
+      }
+    })();
+    return () => end.abort();
+  }, [!ask, ...keys]);
+  return state;
+}

@@ -1,0 +1,17 @@
+// The page is named behind the # of the address, which no server is told.
+import { shared } from './ui.js';
+
+const hash = shared(location.hash);
+addEventListener('hashchange', () => hash.set(location.hash));
+
+export const to = (...steps) => '#/' + steps.map(encodeURIComponent).join('/');
+export const go = (...steps) => { location.hash = to(...steps); };
+
+export function useRoute() {
+  const steps = hash.use().startsWith('#/') ? hash.get().slice(2).split('/') : [''];
+  try {
+    return steps.map(decodeURIComponent);
+  } catch {
+    return [''];
+  }
+}

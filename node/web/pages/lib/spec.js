@@ -1,0 +1,42 @@
+// What the form for a new guest stands for: a spec for the API, and the command that makes the same.
+
+const quoted = word => /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+
+export function wishOf(form) {
+  const spec = { name: form.name }, lines = [`vmctl vm create ${quoted(form.name || 'NAME')}`];
+  const say = (flag, value) => lines.push(`--${flag} ${quoted(value)}`);
+  const plain = (word, value = form[word]) => { if (value) { spec[word] = value; say(word, String(value)); } };
+  if (form.os !== 'linux') plain('os');
+  plain('cpus', Number(form.cpus));
+  plain('memory');
+  const disk = Object.entries({ image: form.image, size: form.size }).filter(([, value]) => value);
+  if (disk.length) {
+    spec.disks = [Object.fromEntries(disk)];
+    say('disk', disk.map(word => word.join('=')).join(','));
+  }
+  if (form.cdrom) {
+    spec.cdroms = [{ image: form.cdrom }];
+    say('cdrom', form.cdrom);
+  }
+  if (form.network === 'bridge') {
+    spec.nics = [{ type: 'bridge', bridge: form.bridge }];
+    say('nic', `bridge=${form.bridge}`);
+  } else if (form.network === 'user') {
+    spec.nics = [{ type: 'user' }];
+    say('nic', 'user');
+  }
+  plain('display', form.screen ? 'vnc' : 'none');
+  ['kernel', 'initrd', 'append'].forEach(word => plain(word));
+  if (form.user) {
+    spec.cloud_init = { user: form.user };
+    say('user', form.user);
+  }
+  if (form.key) {
+    spec.cloud_init = { ...spec.cloud_init, ssh_keys: [form.key] };
+    say('ssh-key', form.key);
+  }
+  spec.protection = { level: form.protection };
+  say('protection', form.protection);
+  if (form.start) lines.push('--start');
+  return { spec, command: lines.join(' \\\n  ') };
+}

@@ -1,0 +1,30 @@
+// Templates. A value in one becomes text or an attribute, never markup.
+import { h } from '../vendor/preact/preact.mjs';
+import { useEffect, useState } from '../vendor/preact/hooks.mjs';
+import htm from '../vendor/htm/htm.mjs';
+
+export { render } from '../vendor/preact/preact.mjs';
+export * from '../vendor/preact/hooks.mjs';
+export const html = htm.bind(h);
+
+// shared is a value that parts of the page follow with use().
+export function shared(value) {
+  const followers = new Set();
+  return {
+    get: () => value,
+    set(next) {
+      value = next;
+      followers.forEach(tell => tell({}));
+    },
+    use() {
+      const [, tell] = useState();
+      const drawn = value;
+      useEffect(() => {
+        followers.add(tell);
+        if (value !== drawn) tell({});
+        return () => followers.delete(tell);
+      }, []);
+      return value;
+    },
+  };
+}

@@ -1,0 +1,51 @@
+// Who is there, and which page they see.
+import { html, render, useEffect, useState } from './lib/ui.js';
+import { call, whenUnknown } from './lib/api.js';
+import { usePair } from './lib/pair.js';
+import { useRoute } from './lib/route.js';
+import { Frame } from './parts/frame.js';
+import { Access } from './views/access.js';
+import { Create } from './views/create.js';
+import { Guest } from './views/guest.js';
+import { Login } from './views/login.js';
+import { Pair } from './views/pair.js';
+import { Timeline } from './views/timeline.js';
+import { t } from './words.js';
+
+const views = { guests: Guest, new: Create, timeline: Timeline, access: Access };
+const roles = ['look', 'operate', 'administer'];
+
+function Inside({ who, leave }) {
+  const pair = usePair();
+  const [page, name, tab] = useRoute();
+  const View = Object.hasOwn(views, page) ? views[page] : Pair;
+  const may = role => roles.indexOf(who.role) >= roles.indexOf(role);
+  return html`<${Frame} ...${{ who, leave, pair, page, name, may }}>
+    ${pair.status && html`<${View} key=${name} ...${{ pair, may, name, tab }} />`}
+  <//>`;
+}
+
+// arrive uses up the link that `vmctl console enable` has printed, or finds the session.
+function arrive() {
+  const secret = location.hash.match(/^#link=(\w+)$/)?.[1];
+  if (!secret) return call('GET', '/session');
+  history.replaceState(null, '', '#/');
+  return call('POST', '/session', { secret });
+}
+
+function Console() {
+  const [who, setWho] = useState();
+  const [failure, setFailure] = useState();
+  useEffect(() => {
+    const enter = () => arrive().then(setWho, error => { setFailure(error); setWho(null); });
+    whenUnknown(() => setWho(null));
+    addEventListener('hashchange', () => location.hash.startsWith('#link=') && enter());
+    enter();
+  }, []);
+  if (who === undefined) return null;
+  if (!who) return html`<${Login} enter=${person => { setFailure(null); setWho(person); }} failure=${failure} />`;
+  return html`<${Inside} who=${who} leave=${() => call('DELETE', '/session').then(() => setWho(null))} />`;
+}
+
+document.documentElement.lang = t.language;
+render(html`<${Console} />`, document.getElementById('console'));

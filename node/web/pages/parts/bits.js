@@ -1,0 +1,54 @@
+// What many pages have.
+import { html, useId, useState } from '../lib/ui.js';
+import { Icon } from './icon.js';
+import { t } from '../words.js';
+
+export const Badge = ({ tone, children }) => html`<span class="badge ${tone}">${children}</span>`;
+
+// Bar without a part only shows that something goes on.
+export const Bar = ({ part, label }) => html`
+  <div class="bar ${part === undefined ? 'endless' : ''}" role="progressbar" aria-label=${label} aria-valuenow=${part === undefined ? part : Math.round(part * 100)}>
+    <div style=${{ width: `${Math.min(1, part ?? 0.3) * 100}%` }}></div>
+  </div>`;
+
+export const Failure = ({ error }) => error && html`
+  <div class="note bad" role="alert"><p>${error.message}</p>${error.hint && html`<p>${error.hint}</p>`}</div>`;
+
+export const Empty = ({ children }) => html`<div class="empty">${children}</div>`;
+
+// Field is an input with its label; with options, { value: words }, a choice.
+export function Field({ label, hint, options, lines, ...rest }) {
+  const id = useId(), all = { id, 'aria-describedby': hint && `${id}-hint`, ...rest };
+  const typed = { autocomplete: 'off', autocapitalize: 'none', spellcheck: false, ...all };
+  const choice = () => html`<select ...${all}>${Object.entries(options).map(([value, words]) => html`<option value=${value}>${words}</option>`)}</select>`;
+  return html`<div class="field">
+    <label for=${id}>${label}</label>
+    ${options ? choice() : lines ? html`<textarea rows=${lines} ...${typed} />` : html`<input ...${typed} />`}
+    ${hint && html`<small id="${id}-hint">${hint}</small>`}
+  </div>`;
+}
+
+export const Check = ({ label, ...rest }) => html`<label class="check"><input type="checkbox" ...${rest} />${label}</label>`;
+
+// Switch chooses one of a few options, given as [value, words].
+export const Switch = ({ label, options, value, choose }) => html`
+  <div class="switch" role="group" aria-label=${label}>
+    ${options.map(([one, words]) => html`<button type="button" aria-pressed=${one === value} onClick=${() => choose(one)}>${words}</button>`)}
+  </div>`;
+
+// Code is a text to be copied.
+export function Code({ text }) {
+  const [copied, setCopied] = useState();
+  return html`<div class="code">
+    <pre>${text}</pre>
+    <button type="button" class="small" onClick=${() => navigator.clipboard.writeText(text).then(() => setCopied(text))}>
+      <${Icon} name="copy" />${copied === text ? t.copied : t.copy}
+    </button>
+  </div>`;
+}
+
+// submitted hands the values of a form on.
+export const submitted = then => event => {
+  event.preventDefault();
+  then(Object.fromEntries(new FormData(event.target)));
+};

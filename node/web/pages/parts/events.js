@@ -1,0 +1,21 @@
+// A list of events, newest first, under their days.
+import { html } from '../lib/ui.js';
+import { clock, day } from '../lib/format.js';
+import { Empty } from './bits.js';
+import { t } from '../words.js';
+
+const toneOf = event => event.kind.endsWith('-over') ? 'good' : { alarm: 'bad', warning: 'warn' }[event.severity] ?? 'idle';
+
+export function Events({ events }) {
+  if (!events.length) return html`<${Empty}>${t.noEvents}<//>`;
+  const days = Map.groupBy(events.toReversed(), event => day(event.at));
+  return [...days].map(([date, some]) => html`
+    <h3 class="day">${date}</h3>
+    <ol class="events">
+      ${some.map(event => html`<li key=${event.node + event.sequence} class=${toneOf(event)}>
+        <time datetime=${event.time}>${clock(event.at)}</time>
+        <span>${event.message}</span>
+        <small>${[event.vm, event.kind, t.on(event.node)].filter(Boolean).join(' · ')}</small>
+      </li>`)}
+    </ol>`);
+}

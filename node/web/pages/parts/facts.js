@@ -1,0 +1,64 @@
+// What a guest is, how it is protected, and its CDs.
+import { html } from '../lib/ui.js';
+import { call, ofGuest } from '../lib/api.js';
+import { seconds } from '../lib/format.js';
+import { run } from '../lib/jobs.js';
+import { coverOf, isProtected } from '../lib/pair.js';
+import { Badge, Field } from './bits.js';
+import { ask } from './dialog.js';
+import { t } from '../words.js';
+
+const List = ({ rows }) => html`<dl class="facts">${rows.filter(([, value]) => value).map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
+const lines = list => list?.length > 0 && list.map(line => html`<div>${line}</div>`);
+
+// A list is replaced whole, so it is read again first.
+function setDrive(guest, number, drive, title) {
+  run({ title }, async () => {
+    const { spec } = await call('GET', ofGuest(guest.name));
+    return call('PATCH', ofGuest(guest.name), { cdroms: spec.cdroms.with(number, drive) });
+  });
+}
+
+async function insert(guest, number) {
+  const fields = html`<${Field} label=${t.cdImage} hint=${t.fileOn(guest.owner)} name="image" pattern="/.+" required />`;
+  const drive = await ask({ title: t.insertCD, fields, verb: t.insert });
+  if (drive) setDrive(guest, number, drive, t.insertCD);
+}
+
+const Drive = ({ guest, drive, number, may }) => html`<div class="row drive">
+  <span class="grow" title=${drive.image}>${drive.image?.split('/').pop() ?? t.emptyDrive}</span>
+  ${may('administer') && html`
+    <button class="small" onClick=${() => insert(guest, number)}>${t.insert}</button>
+    ${drive.image && html`<button class="small" onClick=${() => setDrive(guest, number, {}, t.ejectCD)}>${t.eject}</button>`}`}
+</div>`;
+
+export function Facts({ guest, spec, may }) {
+  const cover = coverOf(guest), level = t.levels[guest.protection.level];
+  return html`<div class="stack">
+    <section class="card stack">
+      <h2>${t.protection}</h2>
+      <p class="quiet">${level?.text}</p>
+      ${isProtected(guest) && html`<${List} rows=${[
+        [t.level, level?.name],
+        [t.replica, html`<${Badge} tone=${cover.tone}>${cover.text}<//>`],
+        [t.why, guest.replica?.reason],
+        [t.wouldLose, guest.rpo_seconds !== null && cover.flows && guest.protection.level === 'resume' && t.workOf(seconds(guest.rpo_seconds))],
+        [t.checkpointPause, guest.checkpoint?.pause_ms && seconds(guest.checkpoint.pause_ms / 1000)],
+      ]} />`}
+    </section>
+    <section class="card stack">
+      <h2>${t.machine}</h2>
+      <${List} rows=${[
+        [t.cpus, guest.cpus], [t.memory, guest.memory],
+        [t.disks, lines(spec?.disks?.map(disk => [disk.name, disk.size].filter(Boolean).join(' · ')))],
+        [t.network, lines(spec?.nics?.map(nic => [nic.bridge ?? nic.network ?? nic.tap ?? nic.type, nic.mac].filter(Boolean).join(' · ')))],
+        [t.addresses, lines(guest.addresses)],
+        [t.home, guest.home],
+      ]} />
+    </section>
+    ${spec?.cdroms?.length > 0 && html`<section class="card stack">
+      <h2>${t.cd}</h2>
+      ${spec.cdroms.map((drive, number) => html`<${Drive} ...${{ guest, drive, number, may }} />`)}
+    </section>`}
+  </div>`;
+}

@@ -1,0 +1,22 @@
+// How far what the user asked for is.
+import { html } from '../lib/ui.js';
+import { dismiss, jobs } from '../lib/jobs.js';
+import { Bar, Failure } from './bits.js';
+import { Icon } from './icon.js';
+import { t } from '../words.js';
+
+const Job = ({ job }) => html`
+  <div class="job card ${job.error ? 'bad' : job.over ? 'good' : ''}">
+    <div class="row">
+      ${job.over && html`<${Icon} name=${job.error ? 'bad' : 'good'} />`}
+      <strong class="grow" role="status">${job.title}${job.over && !job.error && html`<span class="unseen">${t.done}</span>`}</strong>
+      ${job.over && html`<button class="plain" aria-label=${t.close} onClick=${() => dismiss(job.id)}><${Icon} name="close" /></button>`}
+      ${!job.over && job.cancel && html`<button class="small" onClick=${job.cancel}>${t.cancel}</button>`}
+    </div>
+    ${!job.over && html`<${Bar} part=${job.progress} label=${job.title} />`}
+    ${job.text && !job.error && html`<p class="quiet">${job.text}</p>`}
+    ${job.warnings?.map(text => html`<p class="note warn">${text}</p>`)}
+    <${Failure} error=${job.error} />
+  </div>`;
+
+export const Jobs = () => html`<aside class="jobs" aria-label=${t.jobs}>${jobs.use().filter(job => !job.hidden).map(job => html`<${Job} key=${job.id} job=${job} />`)}</aside>`;

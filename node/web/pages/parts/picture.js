@@ -1,0 +1,101 @@
+// The pair as a picture: a column a host, a row a guest, and between them what flows.
+import { html } from '../lib/ui.js';
+import { bytes, percent, seconds } from '../lib/format.js';
+import { jobs } from '../lib/jobs.js';
+import { coverOf, isProtected, toneOf } from '../lib/pair.js';
+import { to } from '../lib/route.js';
+import { Badge, Bar } from './bits.js';
+import { Icon } from './icon.js';
+import { t } from '../words.js';
+
+const sides = ['left', 'right'];
+export const fateTones = { 'goes-on': 'good', resumes: 'good', boots: 'warn', halts: 'bad', 'stays-down': 'bad' };
+
+function healthOf(member) {
+  if (member.state === 'down') return { tone: 'idle', text: t.shutDown };
+  if (!member.reachable) return { tone: 'bad', text: member.seen_seconds_ago ? t.silentFor(seconds(member.seen_seconds_ago)) : t.silent };
+  return member.state === 'maintenance' ? { tone: 'warn', text: t.maintenance } : { tone: 'good', text: t.up };
+}
+
+const Plug = ({ name, pulled, pull }) => html`
+  <button class="small" data-plug=${name} aria-pressed=${pulled === name} aria-label=${t.whatIfOf(name)} title=${t.whatIfOf(name)} onClick=${() => pull(pulled === name ? null : name)}>
+    <${Icon} name="plug" />${t.whatIf}
+  </button>`;
+
+const Meter = ({ label, part, tone = part > 0.9 ? 'warn' : '' }) => html`
+  <div class="meter ${tone}"><span>${label}</span><b>${part === undefined ? '–' : percent(part)}</b><${Bar} part=${part ?? 0} label=${label} /></div>`;
+
+function Host({ host, side, self, load, plug }) {
+  const health = healthOf(host), now = host.reachable ? load : undefined;
+  return html`<div class="host ${side}">
+    <div class="row"><h3><${Icon} name="host" />${host.name}</h3><${Badge} tone=${health.tone}>${health.text}<//></div>
+    <p class="quiet">${[host.cpus && t.size(host.cpus, bytes(host.memory_bytes)), host.name === self && t.servesPage].filter(Boolean).join(' · ')}</p>
+    <div class="meters">
+      <${Meter} label=${t.cpu} part=${now?.cpu} /><${Meter} label=${t.memory} part=${now?.memory} /><${Meter} label=${t.disk} part=${now?.disk} />
+    </div>
+    <div class="row">
+      ${host.reachable && html`<${Plug} name=${host.name} ...${plug} />`}
+      ${host.reachable && host.fits === false && html`<${Badge} tone="warn">${t.wouldNotFit}<//>`}
+    </div>
+  </div>`;
+}
+
+// Only this node's own link to the witness is known.
+function Third({ cluster, hosts, self, plug }) {
+  const witness = cluster.witness, health = witness && healthOf(witness);
+  const wire = host => !witness ? 'idle' : host.name === self ? health.tone : host.reachable ? 'idle' : 'bad';
+  return html`<div class="third">
+    ${hosts.map((host, i) => html`<div class="wire ${sides[i]} ${wire(host)}"></div>`)}
+    <div class="witness card ${witness && plug.pulled === witness.name ? 'pulled' : ''}">
+      <h3><${Icon} name="witness" />${witness ? t.witnessNamed(witness.name) : t.modes[cluster.mode] ?? cluster.mode} ${cluster.mode === 'bias' && cluster.bias}</h3>
+      ${witness && html`<${Badge} tone=${health.tone}>${health.text}<//>`}
+      ${witness?.reachable && html`<${Plug} name=${witness.name} ...${plug} />`}
+    </div>
+  </div>`;
+}
+
+function flowOf(guest, cover) {
+  if (!cover.flows || cover.progress !== undefined) return '';
+  return guest.checkpoint && guest.rpo_seconds !== null ? t.behind(seconds(guest.rpo_seconds), bytes(guest.checkpoint.bytes)) : t.diskWrites;
+}
+
+function Lane({ guest, row, hosts, move, outlook }) {
+  const at = Math.max(0, hosts.findIndex(host => host.name === guest.owner)), cover = coverOf(guest);
+  const place = { gridRow: row }, copied = hosts.length > 1 && (isProtected(guest) || move);
+  const progress = move ? move.progress ?? 0 : guest.arriving?.progress ?? cover.progress;
+  return html`
+    <a class="tile ${sides[at]} ${toneOf(guest)}" style=${place} href=${to('guests', guest.name)} data-guest=${guest.name} data-host=${guest.owner}>
+      <strong>${guest.name}</strong>
+      <${Badge} tone=${toneOf(guest)}>${t.states[guest.state] ?? guest.state}<//>
+      <small>${[t.size(guest.cpus, guest.memory), guest.addresses?.[0], !isProtected(guest) && t.notProtected].filter(Boolean).join(' · ')}</small>
+    </a>
+    ${copied && html`
+      <div class="flow from-${sides[at]} ${move ? 'moves' : cover.tone} ${cover.flows || move ? 'flows' : ''}" style=${place}>
+        <small>${progress === undefined ? flowOf(guest, cover) : percent(progress)}</small><div></div>
+      </div>
+      <div class="tile replica ${sides[1 - at]} ${cover.tone}" style=${place}>
+        <span>${t.replicaOf(guest.name)}</span>
+        <small>${move?.text ?? (guest.arriving ? t.memoryFollows : cover.text)}</small>
+        ${progress !== undefined && html`<${Bar} part=${progress} label=${t.replicaOf(guest.name)} />`}
+      </div>`}
+    ${outlook && html`<p class="fate note ${fateTones[outlook.fate]}" style=${{ gridRow: row + 1 }} data-fate=${outlook.fate}>
+      <strong>${t.fates[outlook.fate]?.(guest.name, outlook.node, seconds(outlook.seconds ?? 0)) ?? outlook.fate}</strong> ${t.because(outlook.reason)}
+    </p>`}`;
+}
+
+export function Picture({ pair: { status, hosts, self }, loads, outlooks, plug }) {
+  const moves = jobs.use().filter(job => job.moves && !job.over), paired = hosts.length > 1;
+  const link = hosts.every(host => host.reachable), rows = 2 * status.vms.length + 2;
+  return html`<div class="picture ${paired ? '' : 'alone'}">
+    ${paired && html`<${Third} cluster=${status.cluster} ...${{ hosts, self, plug }} />`}
+    <div class="lanes" style=${{ gridTemplateRows: `repeat(${rows}, auto)` }}>
+      ${hosts.map((host, i) => html`
+        <div class="ground card ${sides[i]} ${host.reachable ? '' : 'silent'} ${plug.pulled === host.name ? 'pulled' : ''}"></div>
+        <${Host} side=${sides[i]} load=${loads?.find(load => load.name === host.name)} ...${{ host, self, plug }} />`)}
+      ${paired && html`<div class="flow link ${link ? 'good' : 'bad'}"><small>${link ? t.linkUp : t.linkDown}</small><div></div></div>`}
+      ${status.vms.map((guest, i) => html`<${Lane} key=${guest.uuid} row=${2 * i + 2} ...${{ guest, hosts }}
+        move=${moves.find(job => job.moves === guest.name)} outlook=${outlooks?.find(one => one.vm === guest.name)} />`)}
+      <div class="foot" style=${{ gridRow: rows }}></div>
+    </div>
+  </div>`;
+}

@@ -1,0 +1,57 @@
+// Starting, stopping and moving a guest.
+import { html } from '../lib/ui.js';
+import { call, ofGuest } from '../lib/api.js';
+import { seconds } from '../lib/format.js';
+import { carryOut, jobs, run } from '../lib/jobs.js';
+import { isUp } from '../lib/pair.js';
+import { go } from '../lib/route.js';
+import { Field } from './bits.js';
+import { ask } from './dialog.js';
+import { Icon } from './icon.js';
+import { t } from '../words.js';
+
+async function act(guest, verb) {
+  const title = t.acts[verb](guest.name), text = t.actWarnings[verb];
+  if (text && !await ask({ title, text, verb: t.verbs[verb], danger: verb !== 'stop' })) return;
+  run({ title }, () => call('POST', ofGuest(guest.name, verb)));
+}
+
+// Disks are copied before memory; the end of the bar is the handover.
+function partOf(move) {
+  if (['pre-migration', 'reservation'].includes(move.phase)) return 0.03;
+  return move.phase === 'pre-copy' ? 0.05 + 0.45 * move.progress + 0.4 * move.memory_progress : 0.95;
+}
+
+async function migrate(guest, peer) {
+  const title = t.moveGuest(guest.name, peer);
+  if (!await ask({ title, text: t.moveText, verb: t.move })) return;
+  run({ title, moves: guest.name, cancellable: true, progress: 0 }, async (tell, signal) => {
+    const last = await carryOut(ofGuest(guest.name, 'migrate'), {}, signal, move => tell({
+      progress: partOf(move), text: (t.phases[move.phase] ?? move.phase) + (move.remaining_seconds ? t.left(seconds(move.remaining_seconds)) : ''),
+    }));
+    return { text: t.moved(last.to, last.downtime_seconds && seconds(last.downtime_seconds)), warnings: last.warnings };
+  });
+}
+
+async function remove(guest) {
+  const title = t.removeNamed(guest.name), pattern = guest.name.replace(/[^\w-]/g, '\\$&');
+  const fields = html`<${Field} label=${t.typeName} name="name" pattern=${pattern} required />`;
+  if (!await ask({ title, text: t.removeGuestText, fields, verb: t.remove, danger: true })) return;
+  go();
+  run({ title }, () => call('DELETE', ofGuest(guest.name)));
+}
+
+export function Power({ guest, pair, may }) {
+  const other = pair.hosts.find(host => host.name !== guest.owner), moving = jobs.use().some(job => job.moves === guest.name && !job.over);
+  const button = (verb, icon, kind) => html`<button class=${kind} onClick=${() => act(guest, verb)}>${icon && html`<${Icon} name=${icon} />`}${t.verbs[verb]}</button>`;
+  if (!may('operate') || guest.state === 'unknown') return null;
+  return html`<div class="row">
+    ${guest.state === 'stopped' && button('start', 'play', 'primary')}
+    ${guest.state === 'paused' && button('unpause', 'play', 'primary')}
+    ${guest.state === 'running' && [button('stop', 'power'), button('pause', 'pause')]}
+    ${isUp(guest) && button('reset')}
+    ${(guest.state !== 'stopped' || guest.run) && button('kill')}
+    ${other?.reachable && html`<button disabled=${moving} onClick=${() => migrate(guest, other.name)}><${Icon} name="move" />${t.moveTo(other.name)}</button>`}
+    ${guest.state === 'stopped' && may('administer') && html`<button onClick=${() => remove(guest)}>${t.remove}</button>`}
+  </div>`;
+}

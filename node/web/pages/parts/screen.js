@@ -1,0 +1,49 @@
+// A guest's screen, with its keyboard and mouse.
+import { html, useRef } from '../lib/ui.js';
+import { lineOf } from '../lib/api.js';
+import { run } from '../lib/jobs.js';
+import { type, untypable } from '../lib/keys.js';
+import { Field } from './bits.js';
+import { ask } from './dialog.js';
+import { Glass, useLine } from './glass.js';
+import { t } from '../words.js';
+
+export function Screen({ guest }) {
+  const inside = useRef(), viewer = useRef();
+  const line = useLine(guest, async (signal, opened) => {
+    const { default: RFB } = await import('../vendor/novnc/core/rfb.js');
+    signal.throwIfAborted();
+    const rfb = Object.assign(new RFB(inside.current, lineOf(guest.name, 'screen')), { scaleViewport: true, background: 'none' });
+    const hangUp = () => rfb.disconnect();
+    signal.addEventListener('abort', hangUp);
+    rfb.addEventListener('connect', () => {
+      viewer.current = rfb;
+      Object.assign(inside.current.querySelector('canvas'), { tabIndex: 0, role: 'application', ariaLabel: t.screenOf(guest.name) });
+      opened();
+    });
+    await new Promise(ended => rfb.addEventListener('disconnect', ended));
+    signal.removeEventListener('abort', hangUp);
+    if (viewer.current === rfb) viewer.current = null;
+  });
+  const press = (key, down) => {
+    if (!viewer.current) throw new Error(t.screenGone);
+    viewer.current.sendKey(key, null, down);
+  };
+  const paste = async () => {
+    const fields = html`<${Field} label=${t.text} hint=${t.pasteHint} name="text" lines="4" required />`;
+    const text = (await ask({ title: t.pasteAsKeys, fields, verb: t.typeIt }))?.text.replaceAll('\r', '');
+    if (!text) return;
+    run({ title: t.pasteAsKeys, cancellable: true }, async (tell, signal) => {
+      if (untypable(text)) throw new Error(t.noKeyFor(untypable(text)));
+      await type(text, press, tell, signal);
+    });
+  };
+  const salute = async () => {
+    if (await ask({ title: t.ctrlAltDel, text: t.ctrlAltDelText, verb: t.send })) viewer.current?.sendCtrlAltDel();
+  };
+  return html`<${Glass} kind="screen" ...${{ line, inside }}>
+    <button class="small" disabled=${!line.open} onClick=${salute}>${t.ctrlAltDel}</button>
+    <button class="small" disabled=${!line.open} onClick=${paste}>${t.pasteAsKeys}</button>
+    ${document.fullscreenEnabled && html`<button class="small" disabled=${!line.open} onClick=${() => inside.current.requestFullscreen()}>${t.fullScreen}</button>`}
+  <//>`;
+}

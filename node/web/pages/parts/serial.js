@@ -1,0 +1,43 @@
+// A guest's serial line, below the end of its log.
+import { html, useEffect, useRef } from '../lib/ui.js';
+import { lineOf, ofGuest, request } from '../lib/api.js';
+import { Glass, useLine } from './glass.js';
+
+const replayed = 64 << 10;
+const fontFamily = 'ui-monospace, "SF Mono", Menlo, Consolas, "DejaVu Sans Mono", monospace';
+
+async function openTerminal(inside, name, signal) {
+  const { Terminal } = await import('../vendor/xterm/xterm.mjs');
+  const log = await (await request('GET', ofGuest(name, 'logs'), undefined, signal)).arrayBuffer();
+  signal.throwIfAborted();
+  const fontSize = inside.clientWidth < 600 ? 11 : 14;
+  // A link that a guest writes leads nowhere.
+  const terminal = new Terminal({ rows: 28, fontSize, fontFamily, minimumContrastRatio: 4.5, theme: { background: '#0b0e13' }, linkHandler: { activate() {} } });
+  terminal.open(inside);
+  const cell = inside.querySelector('.xterm-screen').offsetWidth / terminal.cols;
+  const fit = new ResizeObserver(() => terminal.resize(Math.max(20, Math.floor((inside.clientWidth - 14) / cell)), terminal.rows));
+  fit.observe(inside);
+  // The terminal answers questions that are in the log; it does so before the guest listens.
+  const ready = new Promise(written => terminal.write(new Uint8Array(log.slice(-replayed)), written));
+  return { terminal, ready, close() { fit.disconnect(); terminal.dispose(); } };
+}
+
+export function Serial({ guest }) {
+  const inside = useRef(), shown = useRef();
+  useEffect(() => () => shown.current?.close(), []);
+  const line = useLine(guest, async (signal, opened) => {
+    shown.current ??= await openTerminal(inside.current, guest.name, signal);
+    await shown.current.ready;
+    signal.throwIfAborted();
+    const { terminal } = shown.current, socket = new WebSocket(lineOf(guest.name, 'serial'));
+    const typing = terminal.onData(keys => socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(keys)));
+    const hangUp = () => { typing.dispose(); socket.onmessage = null; socket.close(); };
+    signal.addEventListener('abort', hangUp);
+    Object.assign(socket, { binaryType: 'arraybuffer', onopen: opened, onmessage: ({ data }) => terminal.write(new Uint8Array(data)) });
+    const { reason } = await new Promise(closed => { socket.onclose = closed; });
+    signal.removeEventListener('abort', hangUp);
+    typing.dispose();
+    return reason;
+  });
+  return html`<${Glass} kind="serial" ...${{ line, inside }} />`;
+}

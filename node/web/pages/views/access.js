@@ -1,0 +1,64 @@
+// Users and tokens.
+import { html } from '../lib/ui.js';
+import { call } from '../lib/api.js';
+import { moment } from '../lib/format.js';
+import { changes, run } from '../lib/jobs.js';
+import { usePoll } from '../lib/poll.js';
+import { Badge, Code, Empty, Failure, Field } from '../parts/bits.js';
+import { ask } from '../parts/dialog.js';
+import { Icon } from '../parts/icon.js';
+import { t } from '../words.js';
+
+// set makes a user or a token, or changes the user who is given.
+async function set(user, was) {
+  const title = was ? t.changeNamed(was.name) : user ? t.newUser : t.newToken;
+  const roles = Object.keys(t.roles).sort((a, b) => (b === was?.role) - (a === was?.role));
+  const fields = html`
+    ${!was && html`<${Field} label=${t.name} hint=${t.accountNameHint} name="name" required />`}
+    ${user && html`<${Field} label=${t.password} hint=${t.passwordHint} name="secret" type="password" autocomplete="new-password" minlength="12" required />`}
+    <${Field} label=${t.role} name="role" options=${Object.fromEntries(roles.map(role => [role, role]))} />
+    <${Field} label=${t.endsAfter} hint=${was ? t.endStays : t.endsHint} name="days" type="number" min="1" max="36500" />`;
+  const said = await ask({ title, fields, verb: t.save });
+  if (!said) return;
+  const { days, ...account } = said, expires = days ? new Date(Date.now() + days * 86400e3).toISOString() : undefined;
+  run({ title }, async () => {
+    const made = await call('POST', '/v1/accounts', { name: was?.name, ...account, user, expires });
+    if (made.secret) ask({ title: t.tokenNamed(made.name), text: t.shownOnce, fields: html`<${Code} text=${made.secret} />` });
+  });
+}
+
+async function remove({ name }) {
+  const title = t.removeNamed(name);
+  if (await ask({ title, text: t.removeAccountText, verb: t.remove, danger: true })) run({ title }, () => call('DELETE', `/v1/accounts/${encodeURIComponent(name)}`));
+}
+
+const endOf = ({ expires }) => !expires ? t.neverEnds : Date.parse(expires) < Date.now() ? t.ended(moment(expires)) : t.ends(moment(expires));
+
+const Accounts = ({ user, all }) => html`<section class="card stack">
+  <div class="row">
+    <h2 class="grow">${user ? t.users : t.tokens}</h2>
+    <button onClick=${() => set(user)}><${Icon} name="plus" />${user ? t.newUser : t.newToken}</button>
+  </div>
+  ${all?.length === 0 && html`<${Empty}>${user ? t.noUsers : t.noTokens}<//>`}
+  ${all?.map(account => html`<div class="row account" key=${account.name} data-account=${account.name}>
+    <div class="grow"><strong>${account.name}</strong><br /><small>${endOf(account)}</small></div>
+    <${Badge} tone="idle">${account.role}<//>
+    ${user && html`<button class="small" onClick=${() => set(user, account)}>${t.change}</button>`}
+    <button class="small" onClick=${() => remove(account)}>${t.remove}</button>
+  </div>`)}
+</section>`;
+
+export function Access({ may }) {
+  const { value, error } = usePoll(may('administer') && (signal => call('GET', '/v1/accounts', undefined, signal)), 0, [changes.use()]);
+  if (!may('administer')) return html`<${Empty}><h1>${t.administratorsOnly}</h1><//>`;
+  return html`<h1>${t.access}</h1>
+    <${Failure} error=${error} />
+    <div class="beside">
+      <div class="stack">${[true, false].map(user => html`<${Accounts} user=${user} all=${value?.filter(account => account.user === user)} />`)}</div>
+      <section class="card stack">
+        <h2>${t.whatRolesMay}</h2>
+        <dl class="facts">${Object.entries(t.roles).map(([role, words]) => html`<dt>${role}</dt><dd>${words}</dd>`)}</dl>
+        <a href="openapi.json">${t.apiDescription}</a>
+      </section>
+    </div>`;
+}

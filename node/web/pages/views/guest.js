@@ -1,0 +1,52 @@
+// The page of one guest.
+import { html } from '../lib/ui.js';
+import { call, ofGuest } from '../lib/api.js';
+import { useEvents } from '../lib/events.js';
+import { changes } from '../lib/jobs.js';
+import { toneOf } from '../lib/pair.js';
+import { usePoll } from '../lib/poll.js';
+import { to } from '../lib/route.js';
+import { Alarms } from '../parts/alarms.js';
+import { Badge, Empty } from '../parts/bits.js';
+import { Events } from '../parts/events.js';
+import { Facts } from '../parts/facts.js';
+import { GuestLoad } from '../parts/load.js';
+import { Power } from '../parts/power.js';
+import { Screen } from '../parts/screen.js';
+import { Serial } from '../parts/serial.js';
+import { Snapshots } from '../parts/snapshots.js';
+import { t } from '../words.js';
+
+const History = ({ guest, pair }) => html`<section class="card">
+  <h2 class="unseen">${t.events}</h2>
+  <${Events} events=${useEvents(pair, 168).filter(event => event.vm === guest.name).slice(-200)} />
+</section>`;
+
+const parts = { screen: Screen, serial: Serial, graphs: GuestLoad, snapshots: Snapshots, events: History };
+
+export function Guest({ pair, may, name, tab }) {
+  const guest = pair.status.vms.find(one => one.name === name);
+  const spec = usePoll(guest && (signal => call('GET', ofGuest(name), undefined, signal)), 10000, [changes.use()]).value?.spec;
+  if (!guest) return html`<${Empty}><h1>${t.noSuchGuest(name)}</h1><a href=${to()}>${t.backToPair}</a><//>`;
+  const tabs = Object.keys(parts).filter(one => ({ screen: may('operate') && spec?.display === 'vnc', serial: may('operate') })[one] ?? true);
+  const shown = tabs.includes(tab) ? tab : tabs[0], alarms = pair.alarms.filter(alarm => alarm.vm === name);
+  return html`
+    <div class="row heading">
+      <div class="row grow">
+        <h1>${name}</h1>
+        <${Badge} tone=${toneOf(guest)}>${t.stateOn(t.states[guest.state] ?? guest.state, guest.owner)}<//>
+        ${guest.reason && html`<span class="quiet">${guest.reason}</span>`}
+      </div>
+      <${Power} ...${{ guest, pair, may }} />
+    </div>
+    ${alarms.length > 0 && html`<div class="note warn"><${Alarms} alarms=${alarms} /></div>`}
+    ${spec && html`<div class="beside">
+      <div class="stack">
+        <nav class="tabs" aria-label=${name}>
+          ${tabs.map(one => html`<a href=${to('guests', name, one)} aria-current=${one === shown ? 'page' : undefined}>${t.tabs[one]}</a>`)}
+        </nav>
+        <${parts[shown]} ...${{ guest, pair, may }} />
+      </div>
+      <${Facts} ...${{ guest, spec, may }} />
+    </div>`}`;
+}

@@ -1,0 +1,59 @@
+// The first page: whether all is well, and the pair as a picture.
+import { html, useState } from '../lib/ui.js';
+import { call } from '../lib/api.js';
+import { useEvents } from '../lib/events.js';
+import { failoversIn } from '../lib/failovers.js';
+import { moment, sentence } from '../lib/format.js';
+import { useHistory } from '../lib/load.js';
+import { verdictOf } from '../lib/pair.js';
+import { usePoll } from '../lib/poll.js';
+import { to } from '../lib/route.js';
+import { Alarms } from '../parts/alarms.js';
+import { Empty, Failure } from '../parts/bits.js';
+import { Icon } from '../parts/icon.js';
+import { HostLoad } from '../parts/load.js';
+import { fateTones, Picture } from '../parts/picture.js';
+import { t } from '../words.js';
+
+function Verdict({ pair }) {
+  const { tone, text } = verdictOf(pair), [last] = failoversIn(useEvents(pair, 24));
+  if (pair.error) return html`<h1 class="unseen">${text}</h1>`;
+  return html`<section class="verdict ${tone}">
+    <${Icon} name=${tone} />
+    <div class="stack tight">
+      <h1>${text}</h1>
+      <p>${pair.status.vms.some(guest => pair.status.summary.startsWith(guest.name)) ? pair.status.summary : sentence(pair.status.summary)}</p>
+      ${last && html`<p><a href=${to('timeline')}>${t.lastFailover(last.turn.node, last.turn.vm, moment(last.turn.at))}</a></p>`}
+      <${Alarms} alarms=${pair.alarms} />
+    </div>
+  </section>`;
+}
+
+function WhatIf({ pulled, pull, outlooks, error }) {
+  const down = outlooks?.filter(one => fateTones[one.fate] === 'bad').length;
+  return html`<div class="what-if row" role="status">
+    <${Icon} name="plug" />
+    <p class="grow"><strong>${t.ifLost(pulled)}</strong> ${outlooks && t.outcome(down, outlooks.length)} <span class="quiet">${t.onlyAsked}</span></p>
+    <button class="small" onClick=${() => pull(null)}>${t.close}</button>
+    <${Failure} error=${error} />
+  </div>`;
+}
+
+export function Pair({ pair, may }) {
+  const [pulled, pull] = useState(null);
+  const ask = async signal => ({ pulled, list: await call('GET', `/v1/what-if?lost=${encodeURIComponent(pulled)}`, undefined, signal) });
+  const { value, error } = usePoll(pulled && ask, 2000, [pulled]);
+  const outlooks = value?.pulled === pulled && !error ? value.list : undefined;
+  return html`
+    <${Verdict} pair=${pair} />
+    <section class="stack">
+      <h2 class="unseen">${t.pair}</h2>
+      ${pulled && html`<${WhatIf} ...${{ pulled, pull, outlooks, error }} />`}
+      <${Picture} loads=${useHistory(0.05, 3).at(-1)?.hosts} plug=${{ pulled, pull }} ...${{ pair, outlooks }} />
+      ${!pair.status.vms.length && html`<${Empty}>
+        <p>${t.noGuests}</p>
+        ${may('administer') && html`<a class="button primary" href=${to('new')}><${Icon} name="plus" />${t.newGuest}</a>`}
+      <//>`}
+    </section>
+    <${HostLoad} hosts=${pair.hosts} />`;
+}
