@@ -1,0 +1,70 @@
+package web
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+)
+
+// shown is the fingerprint of the certificate that a new connection gets.
+func (s *site) shown() string {
+	s.client.CloseIdleConnections()
+	answer := s.open("HEAD /", "", nil)
+	return strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(answer.TLS.PeerCertificates[0].Raw)), " ", ":")
+}
+
+func TestWhatIsRefusedChangesNothing(t *testing.T) {
+	s := newSite(t, saying("{}"))
+	for _, test := range []struct {
+		options api.ConsoleOptions
+		code    api.Code
+	}{
+		{api.ConsoleOptions{Listen: "7443"}, api.Usage},
+		{api.ConsoleOptions{Listen: "127.0.0.1:0"}, api.Usage},
+		{api.ConsoleOptions{Certificate: filepath.Join(s.Dir, "missing.pem")}, api.Usage},
+		{api.ConsoleOptions{Key: filepath.Join(s.Dir, "console.key")}, api.Usage},
+		{api.ConsoleOptions{Listen: listen(t, "tcp", "127.0.0.1:0").Addr().String()}, api.Conflict},
+	} {
+		if _, err := s.Enable(t.Context(), test.options); err == nil || api.AsError(err).Code != test.code {
+			t.Errorf("%+v: %v", test.options, err)
+		}
+		if shown := s.shown(); shown != s.link.Fingerprint {
+			t.Errorf("after %+v the certificate is %s, not %s", test.options, shown, s.link.Fingerprint)
+		}
+	}
+	if key, err := os.Stat(filepath.Join(s.Dir, "console.key")); err != nil || key.Mode().Perm() != 0o600 {
+		t.Errorf("the key: %v, %v", key, err)
+	}
+}
+
+func TestCertificateOfTheUser(t *testing.T) {
+	s, other := newSite(t, saying("{}")), newSite(t, saying("{}"))
+	link, err := s.Enable(t.Context(), api.ConsoleOptions{Certificate: filepath.Join(other.Dir, "console.crt"), Key: filepath.Join(other.Dir, "console.key")})
+	must(t, err)
+	s.client = other.client
+	if shown := s.shown(); shown != other.link.Fingerprint || shown != link.Fingerprint {
+		t.Errorf("shown is %s, printed %s, given %s", shown, link.Fingerprint, other.link.Fingerprint)
+	}
+}
+
+func TestDisableEndsSessionsAndKeepsTokens(t *testing.T) {
+	s := newSite(t, saying("{}"))
+	session, token, address := s.session(), s.token(api.Look), strings.TrimPrefix(s.url, "https://")
+	must(t, s.Disable(t.Context()))
+	if conn, err := net.Dial("tcp", address); err == nil {
+		conn.Close()
+		t.Error("it still listens")
+	}
+	_, err := s.Enable(t.Context(), api.ConsoleOptions{Listen: address})
+	must(t, err)
+	s.client.CloseIdleConnections()
+	s.want(http.StatusUnauthorized, "GET /v1/status", "", session)
+	s.want(http.StatusOK, "GET /v1/status", "", token)
+}

@@ -1,0 +1,139 @@
+package web
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/node/web/access"
+	"vmctl/store"
+)
+
+// site is an enabled console on loopback, before an agent that a test plays.
+type site struct {
+	*Server
+	t      *testing.T
+	url    string
+	link   api.ConsoleLink
+	client *http.Client // trusts the console's own certificate
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func listen(t *testing.T, network, address string) net.Listener {
+	t.Helper()
+	listener, err := net.Listen(network, address)
+	must(t, err)
+	t.Cleanup(func() { listener.Close() })
+	return listener
+}
+
+func newSite(t *testing.T, agent http.HandlerFunc) *site {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "web") // the path of a socket is short
+	must(t, err)
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	db, err := store.Open(filepath.Join(dir, "db"), store.Options{})
+	must(t, err)
+	t.Cleanup(func() { db.Close() })
+	record := func(_, _ string) {}
+	s := &site{t: t, Server: &Server{
+		Keys: access.New(db, func() {}, record), Options: records.Settings[api.ConsoleOptions]{DB: db, Kind: "console"},
+		Socket: filepath.Join(dir, "api"), Dir: dir, Record: record, Alarm: func(bool, string) {}, Log: slog.New(slog.DiscardHandler),
+	}}
+	behind, socket := &http.Server{Handler: agent}, listen(t, "unix", s.Socket)
+	go func() { _ = behind.Serve(socket) }()
+	t.Cleanup(func() { behind.Close() })
+
+	free := listen(t, "tcp", "127.0.0.1:0")
+	free.Close()
+	s.url = "https://" + free.Addr().String()
+	s.link, err = s.Enable(t.Context(), api.ConsoleOptions{Listen: free.Addr().String()})
+	must(t, err)
+	t.Cleanup(func() { must(t, s.Disable(context.Background())) })
+	own, err := os.ReadFile(filepath.Join(dir, "console.crt"))
+	must(t, err)
+	trusted := x509.NewCertPool()
+	trusted.AppendCertsFromPEM(own)
+	s.client = &http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}, DisableCompression: true}}
+	t.Cleanup(s.client.CloseIdleConnections)
+	return s
+}
+
+func saying(text string) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/x-ndjson")
+		_, _ = io.WriteString(w, text)
+	}
+}
+
+// token gives the header of a new one, named as its role.
+func (s *site) token(role api.Role) http.Header {
+	s.t.Helper()
+	a, err := s.SetAccount(api.Account{Name: string(role), Role: role})
+	must(s.t, err)
+	return http.Header{"Authorization": {"Bearer " + a.Secret}}
+}
+
+// open makes a call such as "GET /v1/status".
+func (s *site) open(call, body string, header http.Header) *http.Response {
+	s.t.Helper()
+	method, path, _ := strings.Cut(call, " ")
+	request, err := http.NewRequestWithContext(s.t.Context(), method, s.url+path, strings.NewReader(body))
+	must(s.t, err)
+	if header != nil {
+		request.Header = header
+	}
+	answer, err := s.client.Do(request)
+	must(s.t, err)
+	s.t.Cleanup(func() { answer.Body.Close() })
+	return answer
+}
+
+// want makes a call that has to end with a status.
+func (s *site) want(status int, call, body string, header http.Header) (string, http.Header) {
+	s.t.Helper()
+	answer := s.open(call, body, header)
+	said, err := io.ReadAll(answer.Body)
+	must(s.t, err)
+	if answer.StatusCode != status {
+		s.t.Errorf("%s: %s, not %d: %.200s", call, answer.Status, status, said)
+	}
+	return string(said), answer.Header
+}
+
+// byLink is the body of a login with the link.
+func (s *site) byLink() string {
+	link, err := url.Parse(s.link.URL)
+	must(s.t, err)
+	return `{"secret":"` + strings.TrimPrefix(link.Fragment, "link=") + `"}`
+}
+
+// session logs in with the link, and gives the header of that.
+func (s *site) session() http.Header {
+	s.t.Helper()
+	_, header := s.want(http.StatusOK, "POST /session", s.byLink(), nil)
+	c, err := http.ParseSetCookie(header.Get("Set-Cookie"))
+	must(s.t, err)
+	if !c.Secure || !c.HttpOnly || c.SameSite != http.SameSiteStrictMode {
+		s.t.Errorf("the cookie is open to others: %s", c)
+	}
+	return http.Header{"Cookie": {c.Name + "=" + c.Value}}
+}
