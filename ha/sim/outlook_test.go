@@ -1,0 +1,85 @@
+package sim
+
+import (
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"vmctl/ha"
+)
+
+// atRest plays a scenario to its end and a while longer. It is nil if something is left of which no
+// core can know: a guest that does not start, a store or a device that fails, an agent that is away.
+func atRest(t *testing.T, s *Scenario) *stage {
+	st, err := newStage(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range s.events {
+		if err := st.reach(e.moment); err != nil {
+			t.Fatal(err)
+		}
+		if e.verb.check == nil {
+			e.verb.do(st, e.args)
+			st.observe()
+		}
+	}
+	st.until(time.Duration(st.w.now-st.begin) + 10*time.Second)
+	for _, h := range st.w.hosts {
+		if h.power && (!h.running() || h.full > 0 || h.slow > 0 || st.device[h.id] != "") {
+			return nil
+		}
+	}
+	for _, why := range st.broken {
+		if why != "" {
+			return nil
+		}
+	}
+	return st
+}
+
+// TestOutlookComesTrue asks the cores what would become of each guest without a host, at the end of
+// every scenario, and then pulls that plug.
+func TestOutlookComesTrue(t *testing.T) {
+	seen := map[ha.Fate]int{}
+	for i, dir := range folders(t) {
+		if (underRace || testing.Short()) && i%8 != 0 {
+			continue
+		}
+		s, err := LoadScenario(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for index := range nodes + 1 {
+			st := atRest(t, s)
+			if st == nil {
+				break
+			}
+			lost := st.w.hosts[index]
+			if !lost.power || lost.witness() && st.w.hosts[0].cluster.Witness != lost.id {
+				continue
+			}
+			said := map[*host][]ha.Outlook{}
+			for _, h := range st.w.hosts[:nodes] {
+				if h != lost && h.power {
+					said[h] = ha.Without(h.step.(*ha.Core), !lost.witness())
+				}
+			}
+			st.powerOff(lost)
+			st.until(time.Duration(st.w.now-st.begin) + 20*time.Second)
+			for h, outlooks := range said {
+				for _, o := range outlooks {
+					g := slices.IndexFunc(st.w.guests, func(v *volume) bool { return v.id == o.Guest })
+					if runs := st.executes(h, st.w.guests[g]); runs != (o.Fate == ha.GoesOn || o.Fate == ha.IsTaken) {
+						t.Errorf("%s, without %s: %s has said %+v; it runs there: %v", filepath.Base(dir), lost.id, h.id, o, runs)
+					}
+					seen[o.Fate]++
+				}
+			}
+		}
+	}
+	if t.Logf("compared: %v", seen); len(seen) != 4 {
+		t.Error("not every fate was foretold")
+	}
+}
