@@ -19,7 +19,8 @@ export const t = {
 
   // The verdict
   asking: 'Asking…', allWell: 'All is well', needsAttention: 'Needs attention', nothingProtected: 'Nothing is protected', noContact: 'No contact',
-  guestsDown: names => names.length === 1 ? `${names[0]} is not running` : `${names.length} guests are not running`,
+  guestsDown: (names, sure) => names.length === 1 ? `${names[0]} ${sure ? 'is' : 'may be'} down` : `${names.length} guests ${sure ? 'are' : 'may be'} down`,
+  alarmsUntold: node => `${node} does not tell its alarms`,
   stale: (node, time) => `${node} has not answered since ${time}. What you see is as old as that.`,
   tryOther: node => `Open the console of ${node}`,
   alarms: 'Alarms', since: (node, time) => `on ${node} since ${time}`,
@@ -70,6 +71,7 @@ export const t = {
     kill: 'It loses its power at once. What it has not written to its disks is lost.',
     reset: 'It boots at once. What it has not written to its disks is lost.',
   },
+  onlyIfOff: (off, here) => `If host ${off} is off, and only then, run this on ${here}:`,
   removeGuestText: 'The guest and its disks are removed from both hosts. This cannot be undone.', typeName: 'Type its name',
   move: 'Move', moveTo: node => `Move to ${node}`, moveGuest: (name, node) => `Move ${name} to ${node}`,
   moveText: 'It runs on while it is copied, and stands still for a moment at the end. Keep this page open until then.',
@@ -81,7 +83,7 @@ export const t = {
   },
   protection: 'Protection', level: 'Level', replica: 'Replica', why: 'Why', wouldLose: 'At risk', workOf: time => `the last ${time} of work`, checkpointPause: 'Last pause',
   levels: {
-    resume: { name: 'Resume', text: 'If its host dies, it goes on on the other one, from its last checkpoint.' },
+    resume: { name: 'Resume', text: 'If its host dies, the other one continues it from its last checkpoint.' },
     ft: { name: 'Lose no answer', text: 'As Resume, and what it sends waits until the other host has the checkpoint.' },
     restart: { name: 'Restart', text: 'If its host dies, it boots on the other one, with all that it wrote.' },
     none: { name: 'None', text: 'If its host dies, it is down until that host is back.' },

@@ -14,7 +14,8 @@ export function usePair() {
     .map(host => host.name === self ? { ...host, reachable: true, state: status.node.maintenance ? 'maintenance' : host.state } : host);
   const peer = hosts.find(host => host.name !== self);
   const alarms = standing.flatMap(({ node, alarms }) => (alarms ?? []).map(alarm => ({ ...alarm, node })));
-  return { status, self, hosts, peer, alarms, error, at };
+  const untold = peer?.reachable && !standing.some(({ node }) => node === peer.name);
+  return { status, self, hosts, peer, alarms, untold, error, at };
 }
 
 export const isUp = guest => guest.state === 'running' || guest.state === 'paused';
@@ -40,12 +41,13 @@ export function coverOf(guest) {
 }
 
 // verdictOf is the one thing to know.
-export function verdictOf({ status, alarms, error }) {
+export function verdictOf({ status, alarms, untold, peer, error }) {
   if (error) return { tone: 'bad', text: t.noContact };
   if (!status) return { tone: 'idle', text: t.asking };
   const down = status.vms.filter(guest => toneOf(guest) === 'bad');
-  if (down.length) return { tone: 'bad', text: t.guestsDown(down.map(guest => guest.name)) };
+  if (down.length) return { tone: 'bad', text: t.guestsDown(down.map(guest => guest.name), down.every(guest => guest.state !== 'unknown')) };
   if (alarms.length) return { tone: 'warn', text: t.needsAttention };
+  if (untold) return { tone: 'idle', text: t.alarmsUntold(peer.name) };
   if (status.protected) return { tone: 'good', text: t.allWell };
   return status.vms.some(guest => guest.run && isProtected(guest)) ? { tone: 'warn', text: t.needsAttention } : { tone: 'idle', text: t.nothingProtected };
 }

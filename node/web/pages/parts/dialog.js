@@ -1,5 +1,5 @@
 // One question at a time, above the page.
-import { html, shared, useEffect, useRef } from '../lib/ui.js';
+import { html, shared, useLayoutEffect, useRef } from '../lib/ui.js';
 import { submitted } from './bits.js';
 import { t } from '../words.js';
 
@@ -11,7 +11,7 @@ export const ask = what => new Promise(answer => question.set({ ...what, answer 
 
 function Question({ asked }) {
   const dialog = useRef();
-  useEffect(() => dialog.current.showModal(), []);
+  useLayoutEffect(() => dialog.current.showModal(), []);
   const end = values => {
     dialog.current?.close();
     if (question.get() === asked) question.set(null);

@@ -1,5 +1,5 @@
 // What is around every page: where to go, the verdict, and word of a node that is silent.
-import { html, useEffect, useRef } from '../lib/ui.js';
+import { html, useEffect, useLayoutEffect, useRef } from '../lib/ui.js';
 import { clock } from '../lib/format.js';
 import { run } from '../lib/jobs.js';
 import { verdictOf } from '../lib/pair.js';
@@ -35,7 +35,7 @@ export function Frame({ who, leave, pair, page, name, may, children }) {
   const places = [['', 'pair', t.pair], ['timeline', 'time', t.timeline], ...may('administer') ? [['new', 'plus', t.newGuest], ['access', 'key', t.access]] : []];
   useShortcuts(pair);
   useEffect(() => { document.title = [verdict.text, cluster, 'vmctl'].filter(Boolean).join(' · '); }, [verdict.text, cluster]);
-  useEffect(() => { main.current.focus({ preventScroll: true }); scrollTo(0, 0); }, [page, name]);
+  useLayoutEffect(() => { main.current.focus({ preventScroll: true }); scrollTo(0, 0); }, [page, name]);
   return html`
     <header class="top">
       <a class="brand" href=${to()}><img src="icon.svg" alt="" /><strong>${cluster ?? 'vmctl'}</strong></a>

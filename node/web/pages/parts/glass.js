@@ -33,7 +33,7 @@ export function Glass({ line, inside, kind, children }) {
     bar.current.focus();
   };
   return html`<div class="stack tight">
-    <div class="row" ref=${bar} tabindex="-1">
+    <div class="row glass-bar" ref=${bar} tabindex="-1">
       <${Badge} tone=${line.open ? 'good' : 'idle'}>${line.open ? t.connected : line.why || t.connecting}<//>
       <small class="grow"><span class="wide-only">${t.leaveGlass}</span></small>
       ${children}

@@ -35,7 +35,7 @@ export function Graph({ title, series, format, least, from, until, step }) {
       onPointerMove=${follow} onPointerLeave=${() => point()}>
       <path class="grid" d="M0 0H${width}M0 ${height / 2}H${width}M0 ${height}H${width}${pointed ? `M${x(pointed)} 0V${height}` : ''}" />
       ${series.map((one, i) => runsOf(one.points, step).map(run => html`<g class="series-${i}">
-        <path class="area" d="${line(run)}V${height}H${x(run[0][0])}z" /><path class="line" d=${line(run)} />
+        <path class="area" d="${line(run)}V${height}H${x(run[0][0])}z" /><path class=${run.length > 1 ? 'line' : 'line dot'} d=${line(run)} />
       </g>`))}
     </svg>
     <div class="axis"><small>${when(from)}</small><small>${pointed && when(pointed)}</small><small>${when(until)}</small></div>

@@ -40,10 +40,11 @@ function Host({ host, side, self, load, plug }) {
   </div>`;
 }
 
-// Only this node's own link to the witness is known.
-function Third({ cluster, hosts, self, plug }) {
+// Of the other host's link to the witness, its alarms tell.
+function Third({ cluster, hosts, self, alarms, plug }) {
   const witness = cluster.witness, health = witness && healthOf(witness);
-  const wire = host => !witness ? 'idle' : host.name === self ? health.tone : host.reachable ? 'idle' : 'bad';
+  const isCut = host => !host.reachable || alarms.some(alarm => alarm.node === host.name && alarm.kind === 'witness-lost');
+  const wire = host => !witness ? 'idle' : host.name === self ? health.tone : isCut(host) ? 'bad' : 'good';
   return html`<div class="third">
     ${hosts.map((host, i) => html`<div class="wire ${sides[i]} ${wire(host)}"></div>`)}
     <div class="witness card ${witness && plug.pulled === witness.name ? 'pulled' : ''}">
@@ -73,7 +74,7 @@ function Lane({ guest, row, hosts, move, outlook }) {
       <div class="flow from-${sides[at]} ${move ? 'moves' : cover.tone} ${cover.flows || move ? 'flows' : ''}" style=${place}>
         <small>${progress === undefined ? flowOf(guest, cover) : percent(progress)}</small><div></div>
       </div>
-      <div class="tile replica ${sides[1 - at]} ${cover.tone}" style=${place}>
+      <div class="tile replica ${sides[1 - at]} ${move ? '' : cover.tone}" style=${place}>
         <span>${t.replicaOf(guest.name)}</span>
         <small>${move?.text ?? (guest.arriving ? t.memoryFollows : cover.text)}</small>
         ${progress !== undefined && html`<${Bar} part=${progress} label=${t.replicaOf(guest.name)} />`}
@@ -83,11 +84,11 @@ function Lane({ guest, row, hosts, move, outlook }) {
     </p>`}`;
 }
 
-export function Picture({ pair: { status, hosts, self }, loads, outlooks, plug }) {
+export function Picture({ pair: { status, hosts, self, alarms }, loads, outlooks, plug }) {
   const moves = jobs.use().filter(job => job.moves && !job.over), paired = hosts.length > 1;
   const link = hosts.every(host => host.reachable), rows = 2 * status.vms.length + 2;
   return html`<div class="picture ${paired ? '' : 'alone'}">
-    ${paired && html`<${Third} cluster=${status.cluster} ...${{ hosts, self, plug }} />`}
+    ${paired && html`<${Third} cluster=${status.cluster} ...${{ hosts, self, alarms, plug }} />`}
     <div class="lanes" style=${{ gridTemplateRows: `repeat(${rows}, auto)` }}>
       ${hosts.map((host, i) => html`
         <div class="ground card ${sides[i]} ${host.reachable ? '' : 'silent'} ${plug.pulled === host.name ? 'pulled' : ''}"></div>

@@ -39,8 +39,8 @@ const Accounts = ({ user, all }) => html`<section class="card stack">
     <h2 class="grow">${user ? t.users : t.tokens}</h2>
     <button onClick=${() => set(user)}><${Icon} name="plus" />${user ? t.newUser : t.newToken}</button>
   </div>
-  ${all?.length === 0 && html`<${Empty}>${user ? t.noUsers : t.noTokens}<//>`}
-  ${all?.map(account => html`<div class="row account" key=${account.name} data-account=${account.name}>
+  ${!all.length && html`<${Empty}>${user ? t.noUsers : t.noTokens}<//>`}
+  ${all.map(account => html`<div class="row account" key=${account.name} data-account=${account.name}>
     <div class="grow"><strong>${account.name}</strong><br /><small>${endOf(account)}</small></div>
     <${Badge} tone="idle">${account.role}<//>
     ${user && html`<button class="small" onClick=${() => set(user, account)}>${t.change}</button>`}
@@ -53,12 +53,12 @@ export function Access({ may }) {
   if (!may('administer')) return html`<${Empty}><h1>${t.administratorsOnly}</h1><//>`;
   return html`<h1>${t.access}</h1>
     <${Failure} error=${error} />
-    <div class="beside">
-      <div class="stack">${[true, false].map(user => html`<${Accounts} user=${user} all=${value?.filter(account => account.user === user)} />`)}</div>
+    ${value && html`<div class="beside">
+      <div class="stack">${[true, false].map(user => html`<${Accounts} user=${user} all=${value.filter(account => account.user === user)} />`)}</div>
       <section class="card stack">
         <h2>${t.whatRolesMay}</h2>
         <dl class="facts">${Object.entries(t.roles).map(([role, words]) => html`<dt>${role}</dt><dd>${words}</dd>`)}</dl>
         <a href="openapi.json">${t.apiDescription}</a>
       </section>
-    </div>`;
+    </div>`}`;
 }

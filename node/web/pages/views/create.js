@@ -7,7 +7,8 @@ import { wishOf } from '../lib/spec.js';
 import { Check, Code, Empty, Failure, Field } from '../parts/bits.js';
 import { t } from '../words.js';
 
-const usual = { name: '', os: 'linux', cpus: '1', memory: '1G', size: '10G', network: 'bridge', bridge: 'br0', screen: true, start: true };
+const sizes = { linux: { cpus: '1', memory: '1G', size: '10G' }, windows: { cpus: '2', memory: '4G', size: '64G' } };
+const usual = { name: '', os: 'linux', ...sizes.linux, network: 'bridge', bridge: 'br0', screen: true, start: true };
 
 // An address is fetched first, as the command does.
 async function fetched(url, tell, signal) {
@@ -42,7 +43,7 @@ export function Create({ pair, may }) {
   const [attempt, setAttempt] = useState({});
   if (!may('administer')) return html`<${Empty}><h1>${t.administratorsOnly}</h1><//>`;
   const form = Object.fromEntries(Object.entries(typed).map(([word, value]) => [word, value.trim?.() ?? value]));
-  const set = (name, value) => setTyped(was => ({ ...was, [name]: value }));
+  const set = (name, value) => setTyped(was => ({ ...was, ...name === 'os' && sizes[value], [name]: value }));
   const bind = name => ({ name, value: typed[name] ?? '', onInput: event => set(name, event.target.value) });
   const tick = name => ({ name, checked: typed[name], onChange: event => set(name, event.target.checked) });
   const submit = async event => {

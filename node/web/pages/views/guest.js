@@ -7,7 +7,7 @@ import { toneOf } from '../lib/pair.js';
 import { usePoll } from '../lib/poll.js';
 import { to } from '../lib/route.js';
 import { Alarms } from '../parts/alarms.js';
-import { Badge, Empty } from '../parts/bits.js';
+import { Badge, Code, Empty } from '../parts/bits.js';
 import { Events } from '../parts/events.js';
 import { Facts } from '../parts/facts.js';
 import { GuestLoad } from '../parts/load.js';
@@ -19,8 +19,16 @@ import { t } from '../words.js';
 
 const History = ({ guest, pair }) => html`<section class="card">
   <h2 class="unseen">${t.events}</h2>
-  <${Events} events=${useEvents(pair, 168).filter(event => event.vm === guest.name).slice(-200)} />
+  <${Events} events=${useEvents(pair, 168).filter(event => event.vm === guest.name).slice(-60)} />
 </section>`;
+
+// Only a person at the host can know that it is off, so no button does this.
+const ByHand = ({ promote, here }) => html`<div class="note bad stack tight">
+  ${promote.cut_off && html`<p>${promote.cut_off}</p>`}
+  <strong>${t.onlyIfOff(promote.peer_off, here)}</strong>
+  <${Code} text=${promote.command} />
+  <p>${promote.cost}</p>
+</div>`;
 
 const parts = { screen: Screen, serial: Serial, graphs: GuestLoad, snapshots: Snapshots, events: History };
 
@@ -40,6 +48,7 @@ export function Guest({ pair, may, name, tab }) {
       <${Power} ...${{ guest, pair, may }} />
     </div>
     ${alarms.length > 0 && html`<div class="note warn"><${Alarms} alarms=${alarms} /></div>`}
+    ${guest.promote && html`<${ByHand} promote=${guest.promote} here=${guest.node} />`}
     ${spec && html`<div class="beside">
       <div class="stack">
         <nav class="tabs" aria-label=${name}>
