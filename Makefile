@@ -156,6 +156,14 @@ test-ansible: PACKAGES += ansible-core
 test-ansible: guest
 	go test -count=1 -vet=off -ldflags=-w -v ./node/e2e/ansible | grep -v '^=== '
 
+# The web console in Debian's Chromium; pictures of its pages are left in dist/console.
+AXE := $(CURDIR)/.cache/axe-core-4.14.1
+.PHONY: test-console
+test-console: PACKAGES += chromium fonts-inter fonts-dejavu-core $(if $(shell command -v npm),,npm)
+test-console: guest
+	@test -f $(AXE)/axe.min.js || { mkdir -p $(AXE) && cd $(AXE) && tar -xzf "$$(npm pack --silent axe-core@4.14.1)" --strip-components 1; }
+	go test -count=1 -vet=off -timeout 30m -v ./node/e2e/console -console.axe $(AXE)/axe.min.js | grep -v '^=== '
+
 # Random faults: three minutes of them in `make test`, 60 and more here.
 CHAOS ?= -chaos.time=30m -chaos.faults=60
 .PHONY: chaos
