@@ -1,0 +1,87 @@
+package console
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+const serious = `axe.run({resultTypes: ['violations']}).then(found => found.violations.filter(v => ['serious', 'critical'].includes(v.impact))
+	.map(v => v.id + ': ' + v.nodes.slice(0, 3).map(n => n.html.slice(0, 120) + ' ' + n.failureSummary).join('; ')))`
+
+const drawn = `new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))`
+
+func (u *user) window(width, height int, scheme string) {
+	u.t.Helper()
+	u.do("Emulation.setDeviceMetricsOverride", object{"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false})
+	u.do("Emulation.setEmulatedMedia", object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}, {"name": "prefers-reduced-motion", "value": "reduce"}}})
+	must(u.t, u.eval("scrollTo(0, 0), "+drawn, nil))
+}
+
+// looks at the page on a phone and on a desk, light and dark: it fits, axe-core finds nothing
+// serious, and a picture is kept.
+func (u *user) looks(name string) {
+	u.t.Helper()
+	axe, err := os.ReadFile(*axeCore)
+	must(u.t, err)
+	var loaded bool
+	must(u.t, u.eval("'axe' in window", &loaded))
+	if !loaded {
+		must(u.t, u.eval(string(axe), nil))
+	}
+	for _, width := range []int{390, 1440} {
+		for _, scheme := range []string{"dark", "light"} {
+			var size [2]int
+			u.window(width, 850, scheme)
+			must(u.t, u.eval("[document.documentElement.scrollWidth, document.documentElement.scrollHeight]", &size))
+			u.window(width, min(size[1], 2200), scheme)
+			what := fmt.Sprintf("%s-%d-%s", name, width, scheme)
+			u.picture(what)
+			var found []string
+			must(u.t, u.eval(serious, &found))
+			if size[0] > width {
+				found = append(found, fmt.Sprintf("it is %d pixels wide", size[0]))
+			}
+			if len(found) > 0 {
+				u.t.Errorf("%s: %s", what, strings.Join(found, "\n"))
+			}
+		}
+	}
+	u.window(1440, 850, "light")
+}
+
+func (u *user) picture(name string) {
+	u.t.Helper()
+	var shot struct{ Data []byte }
+	must(u.t, u.call("Page.captureScreenshot", object{"optimizeForSpeed": true}, &shot))
+	must(u.t, os.WriteFile(filepath.Join(*pictures, name+".png"), shot.Data, 0o644))
+}
+
+// complaints are the errors in the browser's log, and the requests to another place than the console.
+func (u *user) complaints() (all []string) {
+	for _, event := range u.heard() {
+		var said struct {
+			Type, URL string
+			Entry     struct{ Level string }
+			Request   struct{ URL string }
+		}
+		must(u.t, json.Unmarshal(event.Params, &said))
+		var wrong bool
+		switch event.Method {
+		case "Runtime.exceptionThrown", "Page.javascriptDialogOpening", "Page.windowOpen":
+			wrong = true
+		case "Runtime.consoleAPICalled", "Log.entryAdded":
+			wrong = said.Type == "error" || said.Entry.Level == "error"
+		case "Network.requestWillBeSent", "Network.webSocketCreated":
+			to, err := url.Parse(said.URL + said.Request.URL)
+			wrong = err != nil || to.Host != u.origin && to.Scheme != "data" && to.Scheme != "about"
+		}
+		if wrong {
+			all = append(all, fmt.Sprintf("%s: %.700s", event.Method, event.Params))
+		}
+	}
+	return all
+}

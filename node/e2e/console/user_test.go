@@ -1,0 +1,156 @@
+package console
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/e2e/lab"
+)
+
+// patience is for the longest wait: a guest is in the history when it has run through a whole minute of it.
+const patience = 150 * time.Second
+
+// user sits at the browser, with mouse and keyboard.
+type user struct {
+	*chromium
+	*lab.Lab
+	t      *testing.T
+	files  lab.GuestFiles
+	origin string // host and port of the console
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (u *user) do(method string, params object) {
+	u.t.Helper()
+	must(u.t, u.call(method, params, nil))
+}
+
+func (u *user) eval(script string, value any) error {
+	var out struct {
+		Result           struct{ Value json.RawMessage }
+		ExceptionDetails json.RawMessage
+	}
+	err := u.call("Runtime.evaluate", object{"expression": script, "awaitPromise": true, "returnByValue": true}, &out)
+	switch {
+	case err != nil:
+		return err
+	case out.ExceptionDetails != nil:
+		return fmt.Errorf("%.200s: %.600s", script, out.ExceptionDetails)
+	case value == nil:
+		return nil
+	}
+	return json.Unmarshal(out.Result.Value, value)
+}
+
+// until waits for a script to be true.
+func (u *user) until(script string) {
+	u.t.Helper()
+	must(u.t, lab.Eventually(u.t.Context(), patience, func() error {
+		var holds bool
+		if err := u.eval("Boolean("+script+")", &holds); err != nil || holds {
+			return err
+		}
+		return fmt.Errorf("it never holds that %s", script)
+	}))
+}
+
+// find is the script for the first element of a selector that has a text in it.
+func find(selector, text string) string {
+	return fmt.Sprintf(`[...document.querySelectorAll(%q)].find(e => !e.disabled && e.textContent.replaceAll('\u00a0', ' ').includes(%q))`, selector, text)
+}
+
+func (u *user) sees(selector, text string) { u.t.Helper(); u.until(find(selector, text)) }
+
+func (u *user) seesNo(selector, text string) { u.t.Helper(); u.until("!" + find(selector, text)) }
+
+func (u *user) reads(selector string) (text string) {
+	u.t.Helper()
+	u.sees(selector, "")
+	must(u.t, u.eval(find(selector, "")+".textContent", &text))
+	return text
+}
+
+// clicks an element once it stands still and nothing covers it.
+func (u *user) clicks(selector, text string) {
+	u.t.Helper()
+	u.until(`(e => {
+		if (!e) return false;
+		e.scrollIntoView({block: 'center'});
+		const box = e.getBoundingClientRect(), before = String(window.aim);
+		window.aim = [box.x + box.width / 2, box.y + box.height / 2];
+		return String(aim) === before && e.contains(document.elementFromPoint(...aim));
+	})(` + find(selector, text) + `)`)
+	var at [2]float64
+	must(u.t, u.eval("aim", &at))
+	for _, kind := range []string{"mousePressed", "mouseReleased"} {
+		u.do("Input.dispatchMouseEvent", object{"type": kind, "x": at[0], "y": at[1], "button": "left", "clickCount": 1})
+	}
+}
+
+func (u *user) fills(name, value string) {
+	u.t.Helper()
+	u.clicks("[name="+name+"]", "")
+	must(u.t, u.eval("document.activeElement.select()", nil))
+	u.presses("Backspace", 8, 0)
+	u.do("Input.insertText", object{"text": value})
+}
+
+const control = 2 // among the modifiers of a key
+
+func (u *user) presses(key string, code, modifiers int) {
+	u.t.Helper()
+	event := object{"type": "keyDown", "key": key, "windowsVirtualKeyCode": code, "modifiers": modifiers}
+	if key == "Enter" {
+		event["text"] = "\r"
+	} else if len(key) == 1 && modifiers == 0 {
+		event["text"] = key
+	}
+	u.do("Input.dispatchKeyEvent", event)
+	event["type"] = "keyUp"
+	u.do("Input.dispatchKeyEvent", event)
+}
+
+// types a line, key by key.
+func (u *user) types(line string) {
+	u.t.Helper()
+	for _, key := range line {
+		u.presses(string(key), 0, 0)
+	}
+	u.presses("Enter", 13, 0)
+}
+
+// opens a page, after what was done on the last one has left the screen.
+func (u *user) opens(page string) {
+	u.t.Helper()
+	u.settles()
+	must(u.t, u.eval(fmt.Sprintf("location.hash = %q", "#/"+page), nil))
+}
+
+// settles waits for all work, none of which may fail.
+func (u *user) settles() {
+	u.t.Helper()
+	u.seesNo(".job:not(.good, .bad)", "")
+	var failures []string
+	must(u.t, u.eval(`[...document.querySelectorAll('.job.bad')].map(e => e.innerText)`, &failures))
+	if len(failures) > 0 {
+		u.t.Fatal(strings.Join(failures, "\n"))
+	}
+	u.until(`(document.querySelector('.job button')?.click(), !document.querySelector('.job'))`)
+}
+
+// runs a command of vmctl on a host.
+func (u *user) runs(h *lab.Host, args ...string) string {
+	u.t.Helper()
+	out, err := h.CLI(u.t.Context(), args...)
+	must(u.t, err)
+	return out
+}
