@@ -15,6 +15,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/keyboard"
 )
 
 // StopBound is how long a guest has to shut itself down, unless the user says otherwise.
@@ -263,7 +264,8 @@ func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.Re
 	if err != nil {
 		return nil, err
 	}
-	if g.Now().Machine == nil {
+	m := g.Now().Machine
+	if m == nil {
 		return nil, api.Errorf(api.Conflict, "open the console of %s: it is stopped", name)
 	}
 	socket := g.Layout.Serial()
@@ -276,6 +278,9 @@ func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.Re
 	conn, err := d.DialContext(ctx, "unix", socket)
 	if err != nil {
 		return nil, api.Errorf(api.Conflict, "open the console of %s: %v", name, err).WithHint("Perhaps another user is connected to it.")
+	}
+	if screen {
+		return keyboard.Between(ctx, m, conn), nil
 	}
 	return conn, nil
 }
