@@ -88,7 +88,9 @@ func (u *user) usesSerial() {
 }
 
 func (u *user) usesScreen() {
-	const text = `Hello, <World> & "3_a.m."!`
+	// It is typed through several checkpoints, in whose pauses QEMU would drop keys.
+	const text = `Hello, <World> & "3_a.m."! The quick brown fox jumps over the lazy dog: 0123456789`
+	u.runs(u.B, "vm", "set", "till", "--interval", "0.1")
 	u.asksGuest(`cat /dev/tty1 >/keys & echo listens:$kept`, "listens:42")
 	u.clicks(".tabs a", "Screen")
 	u.clicks("button", "Paste as keys")
@@ -101,6 +103,7 @@ func (u *user) usesScreen() {
 	u.clicks(".glass canvas", "")
 	u.types("by hand")
 	u.asksGuest(`echo typed:$(cat /keys)`, "typed:"+text+" by hand")
+	u.runs(u.B, "vm", "set", "till", "--interval", "0.5")
 }
 
 func (u *user) changesCD() {

@@ -12,7 +12,7 @@ async function openTerminal(inside, name, signal) {
   signal.throwIfAborted();
   const fontSize = inside.clientWidth < 600 ? 11 : 14;
   // A link that a guest writes leads nowhere.
-  const terminal = new Terminal({ rows: 28, fontSize, fontFamily, minimumContrastRatio: 4.5, theme: { background: '#0b0e13' }, linkHandler: { activate() {} } });
+  const terminal = new Terminal({ rows: 26, fontSize, fontFamily, lineHeight: 1.15, minimumContrastRatio: 4.5, theme: { background: '#0b0e13' }, linkHandler: { activate() {} } });
   terminal.open(inside);
   const cell = inside.querySelector('.xterm-screen').offsetWidth / terminal.cols;
   const fit = new ResizeObserver(() => terminal.resize(Math.max(20, Math.floor((inside.clientWidth - 14) / cell)), terminal.rows));
