@@ -189,6 +189,11 @@ func TestLicences(t *testing.T) {
 	if found < 5 || !bytes.Contains(data, []byte("The Go Authors")) {
 		t.Errorf("%d libraries are linked; Go is named: %v", found, bytes.Contains(data, []byte("The Go Authors")))
 	}
+	for _, words := range []string{"\npreact ", "\nhtm ", "\n@xterm/xterm ", "\n@novnc/novnc ", "Mozilla Public License Version 2.0"} {
+		if !bytes.Contains(data, []byte(words)) {
+			t.Errorf("of the web console's libraries, %q is missing", words)
+		}
+	}
 	own, err := os.ReadFile(filepath.Join(b.tree, "usr/share/doc/vmctl/LICENSE"))
 	if err != nil || !bytes.Contains(own, []byte("Apache License")) || !bytes.Contains(own, []byte("Copyright The vmctl authors")) {
 		t.Errorf("own licence: %v", err)
