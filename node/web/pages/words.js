@@ -34,8 +34,8 @@ export const t = {
   modes: { none: 'No third vote', fence: 'Third vote: a fencing device', bias: 'Third vote: host' },
   states: { running: 'running', paused: 'paused', stopped: 'stopped', frozen: 'frozen', unknown: 'unknown' },
   replicaOf: name => `Replica of ${name}`,
-  replicaStates: { none: 'no copy yet', connecting: 'not connected', outdated: 'outdated', synced: 'in sync' },
-  notProtected: 'not protected', catchingUp: 'catching up', readyToResume: 'ready to resume', readyToBoot: 'ready to boot', memoryFollows: 'memory follows the guest',
+  replicaStates: { none: 'not in sync', connecting: 'not connected', outdated: 'outdated', synced: 'in sync' },
+  notProtected: 'not protected', ownerSilent: 'no word from its host', catchingUp: 'catching up', readyToResume: 'ready to resume', readyToBoot: 'ready to boot', memoryFollows: 'memory follows the guest',
   behind: (age, size) => `${size} · ${age} ago`, diskWrites: 'disk writes', noGuests: 'There are no guests yet.',
 
   // What if

@@ -32,6 +32,7 @@ export function toneOf(guest) {
 export function coverOf(guest) {
   const { replica, protection } = guest;
   if (!isProtected(guest)) return { tone: 'idle', text: t.notProtected };
+  if (guest.state === 'unknown') return { tone: 'idle', text: t.ownerSilent };
   if (replica?.state === 'resync') return { tone: 'warn', text: t.catchingUp, flows: true, progress: replica.progress };
   if (replica?.state !== 'synced') return { tone: guest.run ? 'warn' : 'idle', text: t.replicaStates[replica?.state] ?? t.replicaStates.none };
   if (replica.lacks) return { tone: 'warn', text: replica.lacks };
