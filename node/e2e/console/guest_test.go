@@ -89,7 +89,7 @@ func (u *user) usesSerial() {
 
 func (u *user) usesScreen() {
 	// It is typed through several checkpoints, in whose pauses QEMU would drop keys.
-	const text = `Hello, <World> & "3_a.m."! The quick brown fox jumps over the lazy dog: 0123456789`
+	text := strings.Repeat(`Hello, <World> & "3_a.m."! The quick brown fox jumps over the lazy dog: 0123456789`, 8)
 	u.runs(u.B, "vm", "set", "till", "--interval", "0.1")
 	u.asksGuest(`cat /dev/tty1 >/keys & echo listens:$kept`, "listens:42")
 	u.clicks(".tabs a", "Screen")
@@ -102,7 +102,11 @@ func (u *user) usesScreen() {
 	u.looks("screen")
 	u.clicks(".glass canvas", "")
 	u.types("by hand")
-	u.asksGuest(`echo typed:$(cat /keys)`, "typed:"+text+" by hand")
+	u.asksGuest(`cat /keys; echo end:$kept`, "end:42")
+	// Rows that are wrapped may lose a space at their end.
+	if shown := u.reads(terminal); !strings.Contains(strings.Join(strings.Fields(shown), ""), strings.ReplaceAll(text+"by hand", " ", "")) {
+		u.t.Errorf("the guest has got %s", shown)
+	}
 	u.runs(u.B, "vm", "set", "till", "--interval", "0.5")
 }
 
@@ -161,7 +165,9 @@ func (u *user) switchesPower() {
 	u.clicks("button", "Ctrl-Alt-Del")
 	u.clicks("dialog button", "Send")
 	u.opens("guests/till/serial")
-	u.sees(terminal, "Restarting system")
+	u.sees(terminal, "recovery complete") // of its file system, as it boots
+	u.sees(terminal, "ready>")
+	u.asksGuest(`echo booted:${kept:-$((3*3))}`, "booted:9")
 	for _, step := range [][3]string{{"Pause", "", "paused"}, {"Continue", "", "running"}, {"Switch off", "asks", "stopped"}, {"Start", "", "running"}} {
 		u.clicks(".heading button", step[0])
 		if step[1] != "" {
