@@ -10,7 +10,7 @@ import (
 func (u *user) moves() {
 	// With no replica and a slow link there is something to see.
 	u.runs(u.B, "vm", "set", "till", "--protection", "none")
-	must(u.t, u.A.Slow(u.t.Context(), 40e6))
+	must(u.t, u.A.Slow(u.t.Context(), 10e6))
 	u.clicks("button", "Move to a")
 	u.clicks("dialog button.primary", "Move")
 	u.clicks("nav a", "Pair")
