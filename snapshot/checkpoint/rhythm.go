@@ -18,6 +18,10 @@ const (
 // longestInterval is from one checkpoint to the next where output is held, and none waits.
 const longestInterval = 200 * time.Millisecond
 
+// longestYield is how long the output of a guest waits at most so that others keep their latency, unless
+// its checkpoints take long by themselves.
+const longestYield = time.Second
+
 // Budget is what holding a guest's output may cost.
 type Budget struct {
 	Latency  time.Duration // how long it may wait, in the middle; 0: it is not held
@@ -79,7 +83,7 @@ func (r *rhythm) least(budget Budget) time.Duration {
 	}
 	least := time.Duration(float64(r.pause) / share)
 	if r.yields {
-		return max(least, longestInterval, r.cost*hasteShare)
+		return max(least, longestInterval, r.cost*hasteShare, min(r.cost*pauseShare, longestYield))
 	}
 	return least
 }

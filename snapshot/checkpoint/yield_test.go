@@ -19,7 +19,7 @@ func TestHeavyGuestGivesWayOnlyToOthers(t *testing.T) {
 	if turns.yields(false, true, now) {
 		t.Error("a light guest gives way")
 	}
-	if beside, later := apart(0), apart(2*lightFor); alone > budget.Latency || beside != longestInterval || later != alone {
+	if beside, later := apart(0), apart(2*lightFor); alone > budget.Latency || beside != 20*pauseShare*time.Millisecond || later != alone {
 		t.Errorf("alone %v, beside a light guest %v, when that is silent %v", alone, beside, later)
 	}
 }
