@@ -15,6 +15,8 @@ const (
 	besides = "four guests"
 	rests   = "stands still"
 	wild    = "changes 50 MB of memory a second"
+	// bare shows what its work alone takes from the others.
+	bare = "does the same without protection"
 )
 
 // neighbours asks three guests whose output is held, while a fourth rests, and while it changes
@@ -56,9 +58,8 @@ func neighbours(ctx context.Context, binary string, files lab.GuestFiles, raw st
 		}
 	}
 	for round := range *rounds {
-		for _, beside := range []string{rests, wild} {
-			verb := map[string]string{rests: "pause", wild: "unpause"}[beside]
-			if _, err := l.A.CLI(ctx, "vm", verb, "wild"); err != nil {
+		for _, beside := range []string{rests, bare, wild} {
+			if err := become(ctx, l.A, beside); err != nil {
 				return err
 			}
 			time.Sleep(2 * time.Second) // the intervals find their length
@@ -68,6 +69,32 @@ func neighbours(ctx context.Context, binary string, files lab.GuestFiles, raw st
 		}
 	}
 	return nil
+}
+
+// become has the fourth guest do that.
+func become(ctx context.Context, h *lab.Host, beside string) error {
+	verb, level := "unpause", "ft"
+	switch beside {
+	case rests:
+		verb = "pause"
+	case bare:
+		level = "none"
+	}
+	if _, err := h.CLI(ctx, "vm", "set", "wild", "--protection", level); err != nil {
+		return err
+	}
+	if beside != wild { // that one runs already
+		if _, err := h.CLI(ctx, "vm", verb, "wild"); err != nil {
+			return err
+		}
+	}
+	return lab.Eventually(ctx, patience, func() error {
+		v, err := h.API().VM(ctx, "wild")
+		if err == nil && level == "ft" && v.Protection.Now != level {
+			err = errors.New("the fourth is not protected yet")
+		}
+		return err
+	})
 }
 
 // askAll asks guests at the same time.

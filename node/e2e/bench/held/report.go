@@ -99,7 +99,7 @@ func report(all []Sample) string {
 		}
 	}
 	page.WriteString(profile + times.String() + four)
-	for _, beside := range []string{rests, wild} {
+	for _, beside := range []string{rests, bare, wild} {
 		pick := func(value func(Sample) float64) []float64 {
 			return samples.Of(all, func(s Sample) bool { return s.Beside == beside }, value)
 		}
