@@ -47,9 +47,9 @@ const tail = `
 
 | wanted | | why not |
 |---|---|---|
-| protected: a fifth of QEMU's total | on 1 Gbit/s, or if the guest changes little | 0.1 s of a move are the same for any guest and link: checks on both hosts, a last checkpoint, the change of owner |
-| not protected: no longer than QEMU, 0.6 of it on 1 Gbit/s | no | the memory is copied on its host before it is sent, is encrypted, and is looked at again before the guest moves; the disks get mirrors first. All this takes the two processors that both hosts and the guest share here |
-| no longer gap than QEMU's | for an idle guest on 1 Gbit/s | the guest stands still until all of its memory was compared once more, its last checkpoint and its new owner are durable on both hosts, and QEMU has loaded its devices. What is left of the gap QEMU has as well: the guest's code is translated anew |
+| protected: a fifth of QEMU's total | on 1 Gbit/s | 0.1 s of a move are the same for any guest and link: checks on both hosts, a last checkpoint, the change of owner |
+| not protected: no longer than QEMU, 0.6 of it on 1 Gbit/s | as long for an idle guest on 1 Gbit/s | the memory is copied on its host before it is sent, is encrypted, and is looked at again before the guest moves; the disks get mirrors first. All this takes the two processors that both hosts and the guest share here |
+| no longer gap than QEMU's | about the same for an idle guest on 1 Gbit/s | the guest stands still until all of its memory was compared once more, its last checkpoint and its new owner are durable on both hosts, and QEMU has loaded its devices. What is left of the gap QEMU has as well: the guest's code is translated anew |
 `
 
 // report is the page with everything that the samples say.
