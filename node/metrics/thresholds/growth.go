@@ -75,7 +75,7 @@ func (g growth) forecast(now time.Time) (f forecast) {
 		if !all || grown <= 0 {
 			continue
 		}
-		if until := time.Duration((1 - used[4]) / grown * float64(span)); until <= ahead*span && (!f.steady || until < f.left) {
+		if until := time.Duration(min((1-used[4])/grown, 2*ahead) * float64(span)); until <= ahead*span && (!f.steady || until < f.left) {
 			f = forecast{until, span, true}
 		}
 	}

@@ -80,7 +80,7 @@ func (w *Watch) Step(now time.Time, load api.Load) {
 			continue
 		}
 		from := first(hostCPU, t.HostCPU)
-		see(HostBusy, "", 100*h.CPU, from, from-10, fmt.Sprintf("the processors of this host are %.0f %% busy, and were above %.0f %% for a while: guests are slow, and checkpoints may be late", 100*h.CPU, from))
+		see(HostBusy, "", 100*h.CPU, from, max(from-10, from/2), fmt.Sprintf("the processors of this host are %.0f %% busy, and were above %.0f %% for a while: guests are slow, and checkpoints may be late", 100*h.CPU, from))
 		if from := first(memoryPressure, t.MemoryPressure); h.Pressure != nil {
 			see(HostMemory, "", 100**h.Pressure, from, from/2, fmt.Sprintf("programs of this host wait for memory for %.0f %% of the time", 100**h.Pressure))
 		}
@@ -107,7 +107,7 @@ func (w *Watch) Step(now time.Time, load api.Load) {
 		}
 		if g.MemoryUsed != nil {
 			from := first(guestMemory, t.of(g.VM).Memory, t.GuestMemory)
-			see(GuestMemory, g.VM, 100**g.MemoryUsed, from, from-5, fmt.Sprintf("%s uses %.0f %% of its memory", g.VM, 100**g.MemoryUsed))
+			see(GuestMemory, g.VM, 100**g.MemoryUsed, from, max(from-5, from/2), fmt.Sprintf("%s uses %.0f %% of its memory", g.VM, 100**g.MemoryUsed))
 		}
 	}
 	if w.levels[[2]string{HostMemory, ""}] != nil && !w.stands(DiskSlow) {
