@@ -233,10 +233,18 @@ func TestLeave(t *testing.T) {
 	b.stop()
 	b = run(t, b.config)
 	know(b, "theirs of b")
+	if _, err := (api.Gate{Client: b.Client}).SetAccount(ctx, api.Account{Name: "stranger", Role: api.Administer}); err != nil {
+		t.Fatal(err)
+	}
 	if _, err := b.Join(ctx, a.addr, a.token(t)); err != nil {
 		t.Fatalf("a node that comes back: %v", err)
 	}
 	know(b, "theirs of b", "web of a")
+	for _, n := range []*agent{a, b} {
+		if accounts, err := (api.Gate{Client: n.Client}).Accounts(ctx); err != nil || len(accounts) > 0 {
+			t.Errorf("%s has the accounts of a node that has joined: %v, %v", n.config.Name, accounts, err)
+		}
+	}
 
 	b.stop() // for good
 	eventually(t, "the peer to be missed", func() bool {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"vmctl/ha"
@@ -35,7 +36,7 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if _, paired := c.Members.Peer(); paired && !c.Core.PeerHeard() {
 		return c.meet(ctx, addr)
 	}
-	mode, err := c.Members.Join(ctx, addr, token)
+	mode, err := c.enter(ctx, addr, token)
 	if err != nil {
 		return api.Cluster{}, err
 	}
@@ -50,6 +51,19 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	c.Exchange.Soon()
 	c.awaitPeer(ctx, mode)
 	return c.Cluster(ctx)
+}
+
+// enter makes this node a member, with the cluster's users, tokens and services in place of its own.
+func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.Mode, err error) {
+	defer c.Exchange.Hold()()
+	if mode, err = c.Members.Join(ctx, addr, token); err != nil {
+		return mode, err
+	}
+	had, err := c.Exchange.ForgetSettings()
+	if len(had) > 0 {
+		c.Journal.Record(events.Warning, "cluster-joined", "", "this node takes the users, tokens and services of the cluster, and forgets its own: "+strings.Join(had, ", "))
+	}
+	return mode, err
 }
 
 // meet finds the peer at another address: when both hosts have got new ones, neither can

@@ -138,6 +138,7 @@ func (x *Exchange) Run(ctx context.Context) {
 
 // Now compares once and returns when both nodes know what the other knew.
 func (x *Exchange) Now(ctx context.Context) error {
+	x.Hold()() // a node that joins tells nothing before it has forgotten its settings
 	ours, err := x.collect()
 	if err != nil {
 		return err
