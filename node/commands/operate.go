@@ -268,21 +268,20 @@ func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.Re
 	if m == nil {
 		return nil, api.Errorf(api.Conflict, "open the console of %s: it is stopped", name)
 	}
-	socket := g.Layout.Serial()
-	if screen {
-		if socket = g.Layout.VNC(); g.Spec().Display != vm.DisplayVNC {
-			return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", name).WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", name)
-		}
+	var line io.ReadWriteCloser
+	if !screen {
+		line, err = m.Serial(ctx, g.Layout.Serial())
+	} else if g.Spec().Display != vm.DisplayVNC {
+		return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", name).WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", name)
+	} else if conn, failed := new(net.Dialer).DialContext(ctx, "unix", g.Layout.VNC()); failed == nil {
+		line = keyboard.Between(ctx, m, conn)
+	} else {
+		err = failed
 	}
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "unix", socket)
 	if err != nil {
-		return nil, api.Errorf(api.Conflict, "open the console of %s: %v", name, err).WithHint("Perhaps another user is connected to it.")
+		return nil, api.Errorf(api.Conflict, "open the console of %s: %v", name, err).WithHint("`vmctl vm logs -f %s` shows what it writes.", name)
 	}
-	if screen {
-		return keyboard.Between(ctx, m, conn), nil
-	}
-	return conn, nil
+	return line, nil
 }
 
 // SerialLog implements api.Operator.

@@ -34,6 +34,8 @@ type Machine struct {
 	// Gate has been before its cards since before it went on; nil: there was none, or whoever
 	// holds its output has it.
 	Gate *output.Gate
+
+	serial atomic.Bool // somebody has that line
 }
 
 // KillNow ends QEMU by its pidfd, without waiting for anybody.

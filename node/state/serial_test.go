@@ -1,0 +1,33 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"net"
+	"path/filepath"
+	"testing"
+)
+
+func TestSerialLineIsForOne(t *testing.T) {
+	socket, m := filepath.Join(t.TempDir(), "s"), &Machine{}
+	if _, err := m.Serial(t.Context(), socket); err == nil {
+		t.Fatal("there is no socket yet")
+	}
+	qemu, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer qemu.Close()
+	impatient, cancel := context.WithCancel(t.Context())
+	cancel()
+	for range 2 {
+		first, err := m.Serial(t.Context(), socket)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := m.Serial(impatient, socket); !errors.Is(err, ErrTaken) {
+			t.Errorf("a second one: %v", err)
+		}
+		first.Close()
+	}
+}
