@@ -40,10 +40,10 @@ func (n *Notifier) deliver(ctx context.Context, t *target) {
 			return
 		}
 		n.mu.Lock()
-		t.queue.done(d, err != nil)
+		t.queue.done(d, errors.Is(err, errRefused))
 		t.ended++
 		t.failing, t.reason = time.Time{}, err
-		if err == nil {
+		if err == nil || errors.Is(err, errPartly) {
 			t.told++
 		}
 		n.mu.Unlock()
@@ -64,7 +64,7 @@ func (n *Notifier) insist(ctx context.Context, t *target, d Delivery) error {
 			return nil
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.Is(err, errRefused):
+		case errors.Is(err, errRefused), errors.Is(err, errPartly):
 			n.log.Warn("a notification was refused", "target", t.name(), "event", d.Kind, "error", err)
 			return err
 		}

@@ -92,8 +92,7 @@ func (m *mailer) greet(conn net.Conn) (*smtp.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	name, _ := os.Hostname()
-	if err := c.Hello(cmp.Or(name, "localhost")); err != nil {
+	if err := c.Hello(greeting(conn.LocalAddr().(*net.TCPAddr).IP)); err != nil {
 		return nil, err
 	}
 	if offered, _ := c.Extension("STARTTLS"); m.server.Scheme == "smtp" && !local && (offered || m.User+m.CAFile != "") {
@@ -106,6 +105,17 @@ func (m *mailer) greet(conn net.Conn) (*smtp.Client, error) {
 		return c, err
 	}
 	return c, c.Auth(&login{m.User, string(password)})
+}
+
+// greeting is this host's name if that has a domain, or else its address: strict servers take nothing else.
+func greeting(own net.IP) string {
+	switch name, _ := os.Hostname(); {
+	case strings.Contains(name, "."):
+		return name
+	case own.To4() == nil:
+		return "[IPv6:" + own.String() + "]"
+	}
+	return "[" + own.String() + "]"
 }
 
 // login is PLAIN, or LOGIN for servers that lack it, as Microsoft's do.
@@ -128,7 +138,7 @@ func (l *login) Next(_ []byte, more bool) (word []byte, err error) {
 	return word, nil
 }
 
-// hand sends to all whom the server takes. Those do not get it again for one whom it refuses for good.
+// hand sends to all whom the server takes. It is not sent again for the others: one full mailbox would hold up all alarms.
 func (m *mailer) hand(c *smtp.Client, d Delivery) error {
 	if err := c.Mail(m.from.Address); err != nil {
 		return err
@@ -137,7 +147,7 @@ func (m *mailer) hand(c *smtp.Client, d Delivery) error {
 	for _, to := range m.to {
 		if err := c.Rcpt(to.Address); err != nil {
 			refused = append(refused, fmt.Errorf("%s: %w", to.Address, err))
-			if !forGood(err) || len(refused) == len(m.to) {
+			if len(refused) == len(m.to) {
 				return errors.Join(refused...)
 			}
 		}
@@ -151,8 +161,11 @@ func (m *mailer) hand(c *smtp.Client, d Delivery) error {
 		return err
 	}
 	_ = c.Quit() // it has the letter
-	if err = errors.Join(append(refused, err)...); err != nil {
-		return fmt.Errorf("%w: %w", errRefused, err)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w: %w", errRefused, errors.Join(append(refused, err)...))
+	case len(refused) > 0:
+		return fmt.Errorf("%w: %w", errPartly, errors.Join(refused...))
 	}
 	return nil
 }

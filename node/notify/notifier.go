@@ -14,6 +14,9 @@ import (
 // errRefused: the target will never take this delivery, but may take others.
 var errRefused = errors.New("refused")
 
+// errPartly: some of those behind the target have the delivery. It counts as told, or they would get it again.
+var errPartly = errors.New("not taken for all")
+
 // sender delivers to one target, once.
 type sender interface {
 	send(ctx context.Context, d Delivery) error
