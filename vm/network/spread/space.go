@@ -103,7 +103,7 @@ func (s *space) close() {
 
 // ask asks who has the address, and listens for a round. announce: it says first that it is here.
 func (s *space) ask(announce bool) (h heard, err error) {
-	if port, err := netlink.LinkByName(s.port); err != nil || port.Attrs().MasterIndex == 0 {
+	if port, err := netlink.LinkByName(s.port); err != nil || port.Attrs().MasterIndex == 0 || port.Attrs().Flags&net.FlagUp == 0 {
 		return h, fmt.Errorf("it is off the bridge %s", s.Bridge)
 	}
 	address := s.Address.Addr().AsSlice()
@@ -173,6 +173,11 @@ func (s *space) route(instances []netip.AddrPort) error {
 			&expr.Immediate{Register: 1, Data: one.Addr().AsSlice()}, &expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
 		}})
 		left[one.Port()]--
+	}
+	if len(instances) == 0 { // a client tries again what is not answered, and gives up what is refused
+		c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{
+			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Register: 1, Data: []byte{unix.IPPROTO_TCP}}, &expr.Verdict{Kind: expr.VerdictDrop},
+		}})
 	}
 	if err := s.inside(c.Flush); err != nil {
 		return fmt.Errorf("have nftables spread connections: %w", err)
