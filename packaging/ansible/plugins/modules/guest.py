@@ -10,6 +10,7 @@ description:
 options:
   name: {description: Name of the guest., type: str, required: true}
   spec: {description: The words of a spec file. Files are those of the node., type: dict, default: {}}
+  cloud_init: {description: That part of a spec. It is kept out of logs., type: dict}
   state:
     description: With present it is neither started nor stopped. absent removes its disks, too.
     type: str
@@ -42,7 +43,7 @@ from ansible.module_utils.basic import AnsibleModule
 from ansible_collections.vmctl.hosts.plugins.module_utils.agent import SOCKET, Agent
 
 ONCE = ("kernel", "initrd", "cloud_init", "disks")
-SIZES = ("memory", "max_memory", "size", "resync_rate")
+SIZES = ("memory", "max_memory", "size", "resync_rate", "io_read", "io_write", "net_rate")
 
 
 def size(value):
@@ -53,6 +54,8 @@ def size(value):
 
 def holds(wanted, has, word=""):
     """Says whether a spec has all that is wanted. It leaves out what is empty."""
+    if word == "cdroms":  # a drive that names no image is empty
+        wanted = [dict({"image": ""}, **drive) for drive in wanted or []]
     if isinstance(wanted, dict):
         return all(holds(value, (has or {}).get(key), key) for key, value in wanted.items())
     if isinstance(wanted, list):
@@ -62,10 +65,29 @@ def holds(wanted, has, word=""):
     return wanted == has or (has is None and not wanted and word not in ("standby", "pvpanic", "rng", "guest_agent"))
 
 
+def paired(cards, had):
+    """Gives each card the one that it was: one that has all its words, or else the next that is left."""
+    left, changed = list(had), []
+    for card in cards:
+        was = next((was for was in left if holds(card, was)), None)
+        if was is None:
+            changed.append(card)
+        else:
+            left.remove(was)
+            yield card, was
+    yield from zip(changed, left)
+
+
 def refit(agent, path, spec, has):
     change = {word: value for word, value in spec.items() if word not in ONCE and not holds(value, has.get(word), word)}
-    for card, was in zip(change.get("nics") or [], has.get("nics", [])):
-        card.setdefault("mac", was["mac"])  # the list is replaced whole
+    for card, was in paired(change.get("nics") or [], has.get("nics", [])):
+        # The list is replaced whole. A card that stays on a bridge or a network keeps its rules.
+        bridged = was.get("type") == "bridge" and ("bridge" in card or "network" in card)
+        if not set(card) & {"type", "bridge", "network", "tap"}:
+            card.update({word: value for word, value in was.items() if word not in card})
+        for word in ("mac", "model") + (("vlan", "filter", "ip") if bridged else ()):
+            if word in was:
+                card.setdefault(word, was[word])
     if change:
         before = agent.changed
         if agent.change("PATCH", path, change).get("spec") == has:  # it was said in other words
@@ -84,12 +106,17 @@ def main():
         dict(
             name=dict(required=True),
             spec=dict(type="dict", default={}),
+            cloud_init=dict(type="dict", no_log=True),
             state=dict(choices=["present", "started", "stopped", "absent"], default="present"),
             socket=SOCKET,
         ),
         supports_check_mode=True,
     )
     agent, name, spec, state = Agent(module), module.params["name"], module.params["spec"], module.params["state"]
+    if "cloud_init" in spec:
+        module.fail_json(msg="give cloud_init beside spec: what is in spec is written to the node's log")
+    if module.params["cloud_init"]:
+        spec = dict(spec, cloud_init=module.params["cloud_init"])
     path = "/vms/" + quote(name, safe="")
     vm = agent.call("GET", path, missing_ok=True)
     if state == "absent":
