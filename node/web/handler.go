@@ -63,6 +63,7 @@ func (s *Server) handler() http.Handler {
 		for name, value := range map[string]string{
 			"Content-Security-Policy": policy, "X-Content-Type-Options": "nosniff", "Referrer-Policy": "same-origin", "Cache-Control": "no-store",
 			"Cross-Origin-Resource-Policy": "same-origin", "Cross-Origin-Opener-Policy": "same-origin",
+			"X-Accel-Buffering": "no", // nginx would hold streams back
 		} {
 			w.Header().Set(name, value)
 		}
