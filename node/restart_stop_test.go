@@ -43,6 +43,31 @@ func TestStopWhileItIsStarted(t *testing.T) {
 	}
 }
 
+// TestKillWhileItShutsDown does not wait for a guest that ignores its power button.
+func TestKillWhileItShutsDown(t *testing.T) {
+	t.Parallel()
+	a := startAgent(t, "a")
+	ctx := t.Context()
+	if _, err := a.Create(ctx, []byte("{name: web, memory: 64M}")); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = a.Remove(context.Background(), "web", true) })
+	if _, err := a.Act(ctx, "web", api.Start, 0); err != nil {
+		t.Fatal(err)
+	}
+	stopped := make(chan error, 1)
+	go func() { _, err := a.Act(ctx, "web", api.Stop, time.Hour); stopped <- err }()
+	eventually(t, "the stop to begin", func() bool { v, err := a.VM(ctx, "web"); return err == nil && !v.Run })
+	soon, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if v, err := a.Act(soon, "web", api.Kill, 0); err != nil || v.State != "stopped" {
+		t.Fatalf("killed: %s, %v", v.State, err)
+	}
+	if err := <-stopped; err != nil {
+		t.Errorf("who has stopped it is told: %v", err)
+	}
+}
+
 // endAfter ends what a failed test leaves of a guest that no agent knows any more.
 func endAfter(t *testing.T, uuid string) {
 	t.Cleanup(func() {

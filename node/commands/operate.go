@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"time"
 
 	"vmctl/ha"
@@ -15,7 +14,6 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/state"
 	"vmctl/vm"
-	"vmctl/vm/keyboard"
 )
 
 // StopBound is how long a guest has to shut itself down, unless the user says otherwise.
@@ -27,6 +25,7 @@ func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option a
 	if err != nil {
 		return api.VM{}, err
 	}
+	hastened := verb == api.Kill && guest.Hasten(ctx, g)
 	g.Op.Lock()
 	defer g.Op.Unlock()
 	if verb != api.Stop && verb != api.Kill {
@@ -56,7 +55,7 @@ func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option a
 			return err
 		},
 	}
-	if err := acts[verb](ctx, g, option.Bound); err != nil {
+	if err := acts[verb](ctx, g, option.Bound); err != nil && !(hastened && g.IsMine() && !g.IsRunning()) {
 		return api.VM{}, specError(err)
 	}
 	v := c.view(ctx, g)
@@ -159,9 +158,10 @@ func (c *Commands) stop(ctx context.Context, g *guest.Guest, bound time.Duration
 		bound = StopBound
 	}
 	err = c.bringDown(ctx, g, "stop", func(ctx context.Context, m *state.Machine) error {
+		began := time.Now()
 		ended, err := m.Shutdown(ctx, bound)
 		if err == nil && ended.ByForce() {
-			text := fmt.Sprintf("%s did not shut down within %s and was ended by force", g.Name(), bound)
+			text := fmt.Sprintf("%s did not shut down within %s and was ended by force", g.Name(), min(bound, time.Since(began).Round(time.Millisecond)))
 			warnings = append(warnings, text)
 			c.Journal.Record(events.Warning, "guest-stopped-hard", g.Name(), text)
 		}
@@ -268,16 +268,13 @@ func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.Re
 	if m == nil {
 		return nil, api.Errorf(api.Conflict, "open the console of %s: it is stopped", name)
 	}
-	var line io.ReadWriteCloser
-	if !screen {
-		line, err = m.Serial(ctx, g.Layout.Serial())
-	} else if g.Spec().Display != vm.DisplayVNC {
-		return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", name).WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", name)
-	} else if conn, failed := new(net.Dialer).DialContext(ctx, "unix", g.Layout.VNC()); failed == nil {
-		line = keyboard.Between(ctx, m, conn)
-	} else {
-		err = failed
+	open, socket := m.Serial, g.Layout.Serial()
+	if screen {
+		if open, socket = m.Screen, g.Layout.VNC(); g.Spec().Display != vm.DisplayVNC {
+			return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", name).WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", name)
+		}
 	}
+	line, err := open(ctx, socket)
 	if err != nil {
 		return nil, api.Errorf(api.Conflict, "open the console of %s: %v", name, err).WithHint("`vmctl vm logs -f %s` shows what it writes.", name)
 	}

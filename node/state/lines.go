@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/task"
+	"vmctl/vm/keyboard"
 )
 
 // ErrTaken says that somebody else has the guest's serial line.
@@ -41,4 +42,13 @@ type line struct {
 func (l line) Close() error {
 	defer l.free()
 	return l.UnixConn.Close()
+}
+
+// Screen opens the machine's screen, which speaks VNC.
+func (m *Machine) Screen(ctx context.Context, socket string) (io.ReadWriteCloser, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+	if err != nil {
+		return nil, err
+	}
+	return keyboard.Between(ctx, m, conn), nil
 }
