@@ -93,7 +93,7 @@ export const t = {
   fileOn: node => `The full path of a file on ${node}.`,
 
   // Its screen and serial line
-  connected: 'connected', connecting: 'connecting…', notRunning: 'the guest does not run', leaveGlass: 'Ctrl+] takes the keyboard back.',
+  connected: 'connected', connecting: 'connecting…', notRunning: 'the guest is not known to run', leaveGlass: 'Ctrl+] takes the keyboard back.',
   screenOf: name => `Screen of ${name}`, fullScreen: 'Full screen', screenGone: 'The screen was disconnected before all was typed.',
   ctrlAltDel: 'Ctrl-Alt-Del', ctrlAltDelText: 'Linux takes these keys as the order to reboot.', send: 'Send',
   pasteAsKeys: 'Paste as keys', text: 'Text', typeIt: 'Type it', pasteHint: 'It is typed as on a US keyboard.',
@@ -126,6 +126,7 @@ export const t = {
   // Users and tokens
   users: 'Users', tokens: 'Tokens', newUser: 'New user', newToken: 'New token', changeNamed: name => `Change ${name}`, tokenNamed: name => `The token ${name}`,
   noUsers: 'A user logs in with a password, on either host. There is none.', noTokens: 'A token lets a program call the API. There is none.',
+  accountExists: name => `There is a user or token called ${name} already.`,
   accountNameHint: 'Small letters, digits and . _ @ -', passwordHint: '12 characters or more.', role: 'Role',
   endsAfter: 'Ends after so many days', endsHint: 'Empty: never.', endStays: 'Empty: as it is.',
   neverEnds: 'never ends', ends: time => `ends on ${time}`, ended: time => `ended on ${time}`,

@@ -35,7 +35,7 @@ async function remove({ vm, name }) {
 const Node = ({ snapshot, may }) => html`<div class="snapshot row" data-snapshot=${snapshot.name}>
   <div class="grow">
     <strong>${snapshot.name}</strong>
-    ${snapshot.description && html`<p>${snapshot.description}</p>`}
+    ${snapshot.description ? html`<p>${snapshot.description}</p>` : html`<br />`}
     <small>${[moment(snapshot.time), snapshot.memory ? t.hasMemory : t.disksOnly, bytes(snapshot.stored_bytes), t.on((snapshot.nodes ?? []).join(', '))].join(' · ')}</small>
   </div>
   ${may('operate') && html`<button class="small" onClick=${() => restore(snapshot)}>${t.restore}</button>`}

@@ -22,6 +22,7 @@ async function set(user, was) {
   if (!said) return;
   const { days, ...account } = said, expires = days ? new Date(Date.now() + days * 86400e3).toISOString() : undefined;
   run({ title }, async () => {
+    if (!was && (await call('GET', '/v1/accounts')).some(one => one.name === account.name)) throw new Error(t.accountExists(account.name));
     const made = await call('POST', '/v1/accounts', { name: was?.name, ...account, user, expires });
     if (made.secret) ask({ title: t.tokenNamed(made.name), text: t.shownOnce, fields: html`<${Code} text=${made.secret} />` });
   });
