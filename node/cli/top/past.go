@@ -35,7 +35,7 @@ func past(c *cli.Context, back time.Duration, by string) error {
 		return api.Errorf(api.NotFound, "nothing is known of the load since %s", since.Format(time.DateTime)).
 			WithHint("The agent looks each minute and keeps a week.")
 	}
-	all := Screen{mean.Points[0].Load}
+	all := Screen{Load: mean.Points[0].Load}
 	all.sort(by)
 	return talk.Show(c, nil, func(w *tabwriter.Writer) { printPast(w, all, history.Points, since, now) })
 }

@@ -8,7 +8,10 @@ import (
 )
 
 // Screen is what hosts and guests take.
-type Screen struct{ api.Load }
+type Screen struct {
+	api.Load
+	silent bool // the other host
+}
 
 // orders are the words that guests can be sorted by, the first letter is the key.
 var orders = map[string]func(a, b api.GuestLoad) int{

@@ -75,8 +75,9 @@ func top(c *cli.Context) error {
 
 // looks has what both nodes said last.
 type looks struct {
-	agent *api.Client
-	last  []api.NodeUsage
+	agent  *api.Client
+	last   []api.NodeUsage
+	silent bool // there is another node, and it is not among them
 }
 
 // look asks both nodes. One that does not answer is left out.
@@ -86,7 +87,8 @@ func (l *looks) look(ctx context.Context) error {
 		return err
 	}
 	l.last = []api.NodeUsage{own}
-	if other, err := l.agent.PeerUsage(ctx); err == nil {
+	other, err := l.agent.PeerUsage(ctx)
+	if l.silent = err != nil && api.AsError(err).Code != api.NotFound; err == nil {
 		l.last = append(l.last, other)
 	}
 	return nil
@@ -104,10 +106,11 @@ func (l *looks) after(ctx context.Context, interval time.Duration) (Screen, erro
 
 func (l *looks) next(ctx context.Context) (Screen, error) {
 	before := l.last
-	screen := Screen{api.Load{Hosts: []api.HostLoad{}, Guests: []api.GuestLoad{}}}
+	screen := Screen{Load: api.Load{Hosts: []api.HostLoad{}, Guests: []api.GuestLoad{}}}
 	if err := l.look(ctx); err != nil {
 		return screen, err
 	}
+	screen.silent = l.silent
 	for _, now := range l.last {
 		if i := slices.IndexFunc(before, func(then api.NodeUsage) bool { return then.Node == now.Node }); i >= 0 {
 			screen.Add(before[i], now)
@@ -120,6 +123,9 @@ func (s *Screen) print(w *tabwriter.Writer) {
 	fmt.Fprintln(w, "HOST\tCPU\tMEMORY\tDISK")
 	for _, h := range s.Hosts {
 		fmt.Fprintf(w, "%s\t%.0f %%\t%.0f %%\t%.0f %%\n", h.Name, 100*h.CPU, 100*h.Memory, 100*h.Disk)
+	}
+	if s.silent {
+		fmt.Fprintln(w, "the other host does not answer: its guests are not shown")
 	}
 	fmt.Fprintln(w, "\nGUEST\tHOST\tCPUS\tMEMORY\tREAD/S\tWRITTEN/S\tIN/S\tOUT/S")
 	for _, g := range s.Guests {

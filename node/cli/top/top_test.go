@@ -64,7 +64,7 @@ func TestPast(t *testing.T) {
 	}
 	var out bytes.Buffer
 	w := tabwriter.NewWriter(&out, 0, 4, 2, ' ', 0)
-	mean := Screen{api.Load{Hosts: []api.HostLoad{{Name: "a", CPU: 0.07, Disk: 0.5}}, Guests: []api.GuestLoad{{VM: "web", Node: "a", CPU: 0.14}}}}
+	mean := Screen{Load: api.Load{Hosts: []api.HostLoad{{Name: "a", CPU: 0.07, Disk: 0.5}}, Guests: []api.GuestLoad{{VM: "web", Node: "a", CPU: 0.14}}}}
 	printPast(w, mean, points, since, now)
 	_ = w.Flush()
 	graph := strings.Repeat("▁", 20) + "█   " + strings.Repeat("▁", 24)
