@@ -33,7 +33,7 @@ type mailer struct {
 func parseMail(t Target) (m *mailer, err error) {
 	m = &mailer{Target: t}
 	if m.to, err = mail.ParseAddressList(t.Mail); err != nil || len(m.to) == 0 {
-		return nil, fmt.Errorf("mail %q: give addresses, with commas between them", t.Mail)
+		return nil, fmt.Errorf("mail %q: give addresses such as root@localhost, with commas between them", t.Mail)
 	}
 	if m.from, err = mail.ParseAddress(cmp.Or(t.From, m.to[0].String())); err != nil {
 		return nil, fmt.Errorf("from %q: give one address", t.From)
@@ -41,6 +41,9 @@ func parseMail(t Target) (m *mailer, err error) {
 	m.server, err = url.Parse(cmp.Or(t.Server, "smtp://localhost"))
 	if err != nil || m.server.Scheme != "smtp" && m.server.Scheme != "smtps" || m.server.Hostname() == "" || m.server.User != nil {
 		return nil, errors.New("server: use smtp://HOST:PORT, or smtps://HOST for TLS from the first byte")
+	}
+	if m.server.Scheme == "smtp" && m.server.Port() == "465" {
+		return nil, errors.New("server: port 465 has TLS from the first byte: write smtps://")
 	}
 	if (t.User == "") != (t.SecretFile == "") {
 		return nil, errors.New("give user and secret_file, which has the password, or neither")

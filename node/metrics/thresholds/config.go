@@ -75,6 +75,13 @@ func (t Thresholds) Check() error {
 	if after := first(balanceAfter, t.BalanceAfter); after < time.Second || after > time.Hour {
 		return fmt.Errorf("thresholds: balance-after %v: use 1s to 1h", after)
 	}
+	// A number alone is seconds, and was not meant so here.
+	if full := first(0, t.DiskFull); full > 0 && full < 10*time.Minute {
+		return fmt.Errorf("thresholds: disk-full %v: it is the time until the disk is full; use 10m or more, such as 3d", full)
+	}
+	if latency := first(0, t.DiskLatency); latency >= time.Minute {
+		return fmt.Errorf("thresholds: disk-latency %v: use less than a minute, with its unit, such as 500ms", latency)
+	}
 	for name, percent := range percents {
 		if percent != nil && !(*percent >= 1 && *percent <= 100) {
 			return fmt.Errorf("thresholds: %s %v: use 1 to 100 percent; with 100 there is no alarm", name, *percent)
