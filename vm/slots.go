@@ -57,6 +57,9 @@ func slotArguments(s Spec) (line []string) {
 	if s.Plugs() { // firmware leaves no addresses to an empty bridge unless that asks for them
 		line = append(line, "-device", device("pci-bridge", "plugs", slotPlugs)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
 	}
+	if s.Plugs() && s.Firmware == FirmwareUEFI { // OVMF not even then: a device without ports keeps them
+		line = append(line, "-device", plugged(deviceSerialBus, "keeper", 1, true)+",max_ports=1")
+	}
 	if s.MaxMemory != 0 {
 		line = append(line, "-device", device("virtio-balloon-pci", "balloon0", slotBalloon))
 	}
