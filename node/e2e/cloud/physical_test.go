@@ -65,9 +65,9 @@ func (d desk) shows(guest, text string) {
 func TestPhysicalAndBack(t *testing.T) {
 	d := newDesk(t)
 	const sum = "cd /srv && sha256sum * /usr/bin/s* | sha256sum"
-	old := d.sh("qemu-img convert " + image + " old.raw; losetup --find --show old.raw")
-	t.Cleanup(func() { d.sh("partx -d " + old + "; losetup -d " + old) })
-	d.sh("partx -a " + old + "; mkdir root; mount " + old + "p2 root")
+	old := d.sh("qemu-img convert " + image + " old.raw; losetup --find --show --partscan old.raw")
+	t.Cleanup(func() { d.sh("losetup -d " + old) })
+	d.sh("partx -u " + old + "; mkdir root; mount " + old + "p2 root")
 	t.Cleanup(func() { d.sh("umount root") })
 	want := d.sh(`cd root; mkdir -p root/.ssh run/sshd; cp ../key.pub root/.ssh/authorized_keys; touch etc/cloud/cloud-init.disabled
 		ssh-keygen -q -t ed25519 -N '' -f etc/ssh/ssh_host_ed25519_key; head -c 9M /dev/urandom >srv/data
@@ -81,7 +81,8 @@ func TestPhysicalAndBack(t *testing.T) {
 	t.Cleanup(func() { _ = server.Process.Kill(); _ = server.Wait() })
 	d.must(d.A.Install("ssh", fmt.Sprintf(`exec /usr/bin/ssh -i %s -o UserKnownHostsFile=%[1]s.known -o StrictHostKeyChecking=accept-new "$@"`, d.key())))
 	d.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		return d.A.Vmctl(t.Context(), "import", "ssh://root@"+d.B.Addr, "--disk", old, "--dry-run")
+		_, err := d.A.CLI(t.Context(), "import", "ssh://root@"+d.B.Addr, "--disk", old, "--dry-run")
+		return err
 	}))
 	t.Log(d.vmctl("import ssh://root@"+d.B.Addr, "--disk", old, "--name old --memory 384M --cpus 1"))
 	const card = "--nic bridge=br0,mac=52:54:00:00:00:07"
@@ -114,7 +115,7 @@ func TestPhysicalAndBack(t *testing.T) {
 func TestInstaller(t *testing.T) {
 	d := newDesk(t)
 	d.sh(`mkdir cd; cp /usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64/{linux,initrd.gz} /usr/lib/ISOLINUX/isolinux.bin /usr/lib/syslinux/modules/bios/ldlinux.c32 cd
-		echo 'default linux initrd=initrd.gz console=ttyS0 quiet locale=C keymap=us netcfg/disable_autoconfig=true netcfg/confirm_static=true' \
+		echo 'default linux initrd=initrd.gz console=ttyS0 quiet language=en locale=en_US.UTF-8 keymap=us netcfg/disable_autoconfig=true netcfg/confirm_static=true' \
 			'netcfg/get_ipaddress=` + lab.GuestAddr + `/24 netcfg/get_netmask=255.255.255.0 netcfg/get_gateway=none netcfg/get_nameservers= country=US' >cd/isolinux.cfg
 		xorriso -as mkisofs -b isolinux.bin -no-emul-boot -boot-load-size 4 -boot-info-table -o debian.iso cd`)
 	d.vmctl("vm create new --memory 1G --disk 4G,bus=sata --nic bridge=br0,model=e1000e --cdrom debian.iso --start")
