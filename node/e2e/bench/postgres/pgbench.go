@@ -14,7 +14,7 @@ import (
 )
 
 // pgbenchTime is how long it runs in a round: from before the cut until after the takeover.
-const pgbenchTime = 10 * time.Second
+const pgbenchTime = 15 * time.Second
 
 // pgbench is PostgreSQL's own, with its usual transaction. It gives up when a connection breaks.
 type pgbench struct {
