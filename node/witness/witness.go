@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 	"unicode"
 
 	"golang.org/x/sys/unix"
@@ -119,8 +120,15 @@ func Run(ctx context.Context, config Config, ready func(addr string)) (err error
 	return w.serve(ctx, listener)
 }
 
+// bindWait is how long the porter of a witness that was killed may still have the address.
+const bindWait = 2 * time.Second
+
 func bind(addr string) (*net.TCPListener, error) {
 	listener, err := net.Listen("tcp", addr)
+	for end := time.Now().Add(bindWait); errors.Is(err, syscall.EADDRINUSE) && time.Now().Before(end); {
+		time.Sleep(bindWait / 100)
+		listener, err = net.Listen("tcp", addr)
+	}
 	if err != nil {
 		return nil, err
 	}
