@@ -63,7 +63,7 @@ func TestCrashGoesBack(t *testing.T) {
 	_, err := b.A.WaitState(t.Context(), 20*time.Second, agentAnswers)
 	b.must(err)
 	taken, counter := b.snapshotOf(b.A, "good")
-	b.worksOn(10)
+	b.worksOn(60) // signs of life are looked for every two seconds, and count from the look before
 	b.recorder.MayRewind()
 	hung := time.Now()
 	b.must(b.Panic(t.Context()))
