@@ -47,7 +47,11 @@ func kernelLine(rate int) string {
 // of `vmctl vm create`. It has little more memory than it boots with: every page
 // costs both hosts.
 func (h *Host) CreateGuest(ctx context.Context, files GuestFiles, flags ...string) (v api.VM, err error) {
-	return h.create(ctx, GuestName, "96M", files, KernelLine(), append(flags, "--nic", "bridge=br0")...)
+	memory := "96M"
+	if slices.Contains(flags, files.AgentInitrd) { // that one is larger, and at times too large to unpack
+		memory = "112M"
+	}
+	return h.create(ctx, GuestName, memory, files, KernelLine(), append(flags, "--nic", "bridge=br0")...)
 }
 
 // CreateBenchGuest is CreateGuest where times are measured.
