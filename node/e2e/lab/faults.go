@@ -38,7 +38,9 @@ func (h *Host) Drop(ctx context.Context, from *Host) error { return h.drop(ctx, 
 func (h *Host) Slow(ctx context.Context, bits int) error {
 	h.working.RLock()
 	defer h.working.RUnlock()
-	shape := fmt.Sprintf(" root tbf rate %dbit burst 32kb latency 500ms", bits)
+	// A bucket that holds less than a millisecond does not reach its rate. It also cuts what TCP
+	// sends into small packets, as a card would, but with the processors of hosts and guests.
+	shape := fmt.Sprintf(" root tbf rate %dbit burst %d latency 500ms", bits, max(32<<10, bits/8/1000))
 	return runScript(ctx, []string{
 		"tc -n " + h.lab.switchNS() + " qdisc replace dev p" + h.Name + shape,
 		"tc -n " + h.ns + " qdisc replace dev eth0" + shape,
