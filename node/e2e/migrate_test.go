@@ -117,10 +117,12 @@ func (b *bench) settled(from, to *lab.Host, level string) error {
 	if err != nil {
 		return err
 	}
-	left, err := filepath.Glob(filepath.Join(from.StateDir(), "guests", b.vm.UUID, "disks", "*"))
+	var left []string
+	for _, dir := range []string{"disks", "boot"} {
+		files, _ := filepath.Glob(filepath.Join(from.StateDir(), "guests", b.vm.UUID, dir, "*")) // the pattern is good
+		left = append(left, files...)
+	}
 	switch {
-	case err != nil:
-		return err
 	case v.Owner != to.Name || v.State != "running" || v.Protection.Level != level || v.Home != to.Name:
 		return api.Errorf(api.Failed, "%s: owner %s, %s, protection %s, home %s", level, v.Owner, v.State, v.Protection.Level, v.Home)
 	case level == "none" && len(left) > 0:

@@ -32,6 +32,8 @@ func (h *Host) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 		if err != nil {
 			return nil, err
 		}
+		s.replica.Lock() // what is being discarded is not here
+		defer s.replica.Unlock()
 		if now := s.guest.Now(); now.Mine() || len(offered) > bootFileLimit {
 			return nil, refuse(api.Conflict, "this node does not need these boot files")
 		}

@@ -24,7 +24,7 @@ func (s *Side) discard() {
 	}
 	now := s.guest.Now()
 	s.closeLocked()
-	err := errors.Join(s.Remove(), s.removeMoved(now.Place), os.RemoveAll(s.guest.Layout.Disks()))
+	err := errors.Join(s.Remove(), s.removeMoved(now.Place), os.RemoveAll(s.guest.Layout.Disks()), os.RemoveAll(s.guest.Layout.Boot()))
 	if err == nil {
 		err = s.guest.WritePlace(func(p *records.Place) { *p = records.Place{} })
 	}
