@@ -188,11 +188,7 @@ func (s *Side) protectWhile(ctx context.Context, m *state.Machine) {
 	s.host.Alarms.Set(alarmProtection, name, false, "")
 	defer task.Start(ctx, func(ctx context.Context) { s.watchCheckpoints(ctx, protector) })()
 	if s.host.Peer.Heard() {
-		defer task.Start(ctx, func(ctx context.Context) {
-			if err := protector.Foresee(ctx); err != nil && ctx.Err() == nil {
-				s.guest.Log.Debug("the guest's memory is not copied ahead", "reason", err)
-			}
-		})()
+		defer task.Start(ctx, protector.Foresee)()
 	}
 	retry, mirrored, failed := firstRetry, s.keepMirror(ctx, m, protector), failures{}
 	for ctx.Err() == nil {

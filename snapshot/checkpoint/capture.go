@@ -211,6 +211,9 @@ func checkpointFor(ctx context.Context, p *Protector, detached func() bool) (Rep
 		return Report{}, err
 	}
 	defer release()
+	if err := p.draft(ctx, detached != nil && detached()); err != nil {
+		return Report{}, err
+	}
 	taken, err := p.capture(ctx)
 	if err != nil {
 		return Report{}, fmt.Errorf("take a checkpoint: %w", err)

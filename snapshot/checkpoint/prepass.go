@@ -2,7 +2,6 @@ package checkpoint
 
 import (
 	"context"
-	"time"
 
 	"vmctl/snapshot/memory"
 )
@@ -62,31 +61,6 @@ func (p *prePass) done(passes int, first, paused uint64) {
 		p.rest = 0
 	}
 }
-
-// Foresee brings over the memory of a guest of which there is no copy yet, while its
-// mirrors are made and its disks are compared: the first checkpoint has less to look at then.
-func (p *Protector) Foresee(ctx context.Context) error {
-	if err := p.checkRoom(); err != nil || p.shadow == nil {
-		return err
-	}
-	release, err := p.use(ctx)
-	if err != nil {
-		return err
-	}
-	defer release()
-	if p.shadow.Held() > 0 {
-		return nil
-	}
-	began := time.Now()
-	if _, err = p.finder.Live(ctx); err == nil {
-		p.foreseen = began
-	}
-	return err
-}
-
-// foreseenFor is how old a look at the memory may be that saves the first checkpoint its own:
-// a guest has hardly changed more by then than a pause copies in a moment.
-const foreseenFor = 500 * time.Millisecond
 
 // lookAhead brings over memory of the running guest, as often as it is of use,
 // and says how much the first look found.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/snapshot/memory"
@@ -149,6 +150,7 @@ type Protector struct {
 	voidings   chan voiding
 	using      chan struct{} // holds a token while somebody uses the copy of the memory
 	closed     chan struct{}
+	disksDone  atomic.Bool // the link is free for the memory: Foresee is to end
 
 	mu   sync.Mutex
 	last Report
@@ -306,9 +308,8 @@ func (p *Protector) protect(ctx context.Context, cancel context.CancelCauseFunc,
 	if p.sender == nil {
 		return p.watch(ctx)
 	}
-	if err := p.Foresee(ctx); err != nil {
-		return err
-	}
+	p.disksDone.Store(false)
+	parts.Go(func() { p.Foresee(ctx) })
 	if err := p.waitDisks(ctx); err != nil {
 		return err
 	}
@@ -316,7 +317,7 @@ func (p *Protector) protect(ctx context.Context, cancel context.CancelCauseFunc,
 	if err != nil {
 		return err
 	}
-	if _, err := p.sender.Attach(ctx, stream); err != nil {
+	if err := p.attach(ctx, stream); err != nil {
 		return err
 	}
 	defer p.sender.Close()

@@ -171,7 +171,7 @@ func (p *Protector) takeOnce(ctx context.Context, take Take) (Still, error) {
 		return Still{}, err
 	}
 	if p.shadow.Held() == 0 {
-		if _, err := p.finder.Follow(ctx); err != nil {
+		if err := p.finder.Follow(ctx, nil); err != nil {
 			return Still{}, err
 		}
 	}

@@ -46,8 +46,11 @@ func TestDevicesAndMemoryAreTakenTogether(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), commandBound/2)
 	defer cancel()
 	d := metDirty{found: make(chan struct{}), saving: make(chan struct{}), ctx: ctx}
+	g.checkpoint(t, p)
 	p.finder = memory.NewFinder(p.image, p.shadow, p.sender.Delta(), d, func(err error) { t.Error(err) })
-	g.checkpoint(t, p) // compares everything: it is the first
+	if err := p.finder.Follow(ctx, nil); err != nil {
+		t.Fatal(err)
+	}
 	g.devices = func(ctx context.Context) ([]byte, error) {
 		close(d.saving)
 		select {

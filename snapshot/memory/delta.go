@@ -27,6 +27,9 @@ type Run struct {
 // Reset empties the set: the peer has everything.
 func (d *Delta) Reset() { clear(d.words) }
 
+// Drop takes the pages of these blocks out.
+func (d *Delta) Drop(part Range) { clear(d.words[part.First:part.End]) }
+
 // Pages is the number of pages in the set.
 func (d *Delta) Pages() uint64 {
 	n := 0

@@ -84,9 +84,13 @@ func (f *Finder) scan(ctx context.Context, opts Options) (Stats, error) {
 	return stats, err
 }
 
+// mostParts bounds into how many parts Follow cuts the memory: each costs a look at a whole Delta.
+const mostParts = 2048
+
 // Follow brings over all of the memory of the running guest, so that the first pause needs
-// to look only at what it writes from then on. Nobody else may clear what is dirty.
-func (f *Finder) Follow(ctx context.Context) (Stats, error) {
+// to look only at what it writes from then on. Nobody else may clear what is dirty. each, if not nil,
+// hears of each part that is in the shadow; its error is the end.
+func (f *Finder) Follow(ctx context.Context, each func(Range) error) error {
 	f.check()
 	if f.dirty != nil {
 		if err := f.dirty.Clear(); err != nil {
@@ -94,9 +98,20 @@ func (f *Finder) Follow(ctx context.Context) (Stats, error) {
 		}
 	}
 	f.cleared = false
-	stats, err := f.scan(ctx, Options{Threads: 1, Running: true})
-	f.cleared = err == nil && f.dirty != nil // a page that is written while it is copied is dirty
-	return stats, err
+	blocks := uint64(len(f.shadow.present))
+	step := max(segmentBlocks, blocks/mostParts)
+	for first := uint64(0); first < blocks; first += step {
+		part := Range{first, min(first+step, blocks)}
+		_, err := f.scan(ctx, Options{Threads: 1, Running: true, Part: part})
+		if err == nil && each != nil {
+			err = each(part)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	f.cleared = f.dirty != nil // a page that is written while it is copied is dirty
+	return nil
 }
 
 // Stopped makes the shadow equal to the memory of the guest, which must stand

@@ -7,6 +7,8 @@ type Options struct {
 	Threads int // 0 means defaultThreads
 	// Running says that the guest runs: it may take a moment to find large pages.
 	Running bool
+	// Part, unless it is empty, has the blocks that are looked at.
+	Part Range
 	// Only, if not nil, has the pages that may differ; others are not looked at.
 	Only *Delta
 	// Audit is a range of blocks that is compared whole in spite of Only.

@@ -57,7 +57,7 @@ func TestPartOfMemoryAtRandom(t *testing.T) {
 			dirty = g.dirty
 		}
 		finder := NewFinder(live, shadow, NewDelta(pages), dirty, func(err error) { t.Error(err) })
-		if _, err := finder.Follow(t.Context()); err != nil {
+		if err := finder.Follow(t.Context(), nil); err != nil {
 			t.Fatal(err)
 		}
 		for range rand.IntN(9) {

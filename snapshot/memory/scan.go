@@ -1,6 +1,7 @@
 package memory
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/bits"
@@ -40,7 +41,7 @@ func Scan(ctx context.Context, live *Image, shadow *Shadow, delta *Delta, opts O
 	if err := checkSize(live.file, live.Size()); err != nil {
 		return Stats{}, fmt.Errorf("scan guest RAM: %w", err)
 	}
-	if opts.Running {
+	if opts.Running && opts.Part.First == 0 {
 		if err := shadow.enlarge(live); err != nil {
 			return Stats{}, fmt.Errorf("scan guest RAM: %w", err)
 		}
@@ -89,17 +90,17 @@ func (s *scan) work() {
 			s.fail(fmt.Errorf("%w: %v", errFault, fault))
 		}
 	}()
-	blocks := uint64(len(s.shadow.present))
+	part := cmp.Or(s.Part, Range{End: uint64(len(s.shadow.present))})
 	for s.failure.Load() == nil {
 		if err := s.ctx.Err(); err != nil {
 			s.fail(err)
 			return
 		}
-		first := (s.next.Add(1) - 1) * segmentBlocks
-		if first >= blocks {
+		first := part.First + (s.next.Add(1)-1)*segmentBlocks
+		if first >= part.End {
 			return
 		}
-		if err := s.segment(first, min(first+segmentBlocks, blocks)); err != nil {
+		if err := s.segment(first, min(first+segmentBlocks, part.End)); err != nil {
 			s.fail(err)
 			return
 		}

@@ -81,6 +81,20 @@ func (s *Shadow) MarkAll(delta *Delta) (taken int64, err error) {
 	return taken, nil
 }
 
+// MarkPart is MarkAll for these blocks, and does not look at their pages.
+func (s *Shadow) MarkPart(delta *Delta, part Range) error {
+	if err := s.acquire(); err != nil {
+		return err
+	}
+	defer s.release()
+	for block := part.First; block < part.End; block++ {
+		if s.present[block] {
+			delta.words[block] |= s.mask(block)
+		}
+	}
+	return nil
+}
+
 // mask has a bit for each page of a block; the last block may be short.
 func (s *Shadow) mask(block uint64) uint64 {
 	if left := s.Pages() - block*blockPages; left < blockPages {

@@ -24,7 +24,7 @@ func (r *Replica) admit(b Begin) error {
 		return ErrTaken
 	case r.broken != nil:
 		return fmt.Errorf("an earlier commit failed, the replica has to be opened again: %w", r.broken)
-	case b.Epoch == 0 || b.Sequence == 0 || (b.Base == 0) != (b.Root == b.Sequence) || b.Base >= b.Sequence:
+	case b.Epoch == 0 || b.Sequence == 0 || (b.Base == 0) != (b.Root == b.Sequence) || b.Base >= b.Sequence || b.Draft && b.Base != 0:
 		return fmt.Errorf("checkpoint %d/%d with base %d and root %d: %w", b.Epoch, b.Sequence, b.Base, b.Root, errProtocol)
 	case b.Epoch < r.floor.Load():
 		return fmt.Errorf("epoch %d, the replica is at %d: %w", b.Epoch, r.floor.Load(), errStale)
@@ -50,6 +50,18 @@ func (r *Replica) admit(b Begin) error {
 	return nil
 }
 
+// note admits a checkpoint that is begun, once. The caller holds the commit lock.
+func (r *Replica) note(b Begin) error {
+	if err := r.admit(b); err != nil {
+		return err
+	}
+	if !r.seen.before(b.Epoch, b.Sequence) {
+		return fmt.Errorf("checkpoint %d/%d was begun before: %w", b.Epoch, b.Sequence, errUsed)
+	}
+	r.seen = b
+	return nil
+}
+
 // stage starts a checkpoint.
 func (r *Replica) stage(ctx context.Context, b Begin) (*staged, error) {
 	if err := r.acquire(ctx); err != nil {
@@ -59,13 +71,9 @@ func (r *Replica) stage(ctx context.Context, b Begin) (*staged, error) {
 	if err := r.mend(); err != nil {
 		return nil, err
 	}
-	if err := r.admit(b); err != nil {
+	if err := r.note(b); err != nil {
 		return nil, err
 	}
-	if !r.seen.before(b.Epoch, b.Sequence) {
-		return nil, fmt.Errorf("checkpoint %d/%d was begun before: %w", b.Epoch, b.Sequence, errUsed)
-	}
-	r.seen = b
 	if err := r.makeRoom(b); err != nil {
 		return nil, err
 	}

@@ -48,6 +48,8 @@ type Ready struct {
 	Unpacks bool `msgpack:"unpacks,omitempty"`
 	// Quick: pages may come compressed with S2. The same.
 	Quick bool `msgpack:"quick,omitempty"`
+	// Drafts: a full image may begin with a draft. The same.
+	Drafts bool `msgpack:"drafts,omitempty"`
 }
 
 // Begin opens a checkpoint.
@@ -73,6 +75,8 @@ type Begin struct {
 	Awaited bool `msgpack:"awaited,omitempty"`
 	// Held: what the guest sends after this checkpoint waits for the next.
 	Held bool `msgpack:"held,omitempty"`
+	// Draft: chunks follow, and then no End, but the Begin of a full image; see draft.go.
+	Draft bool `msgpack:"draft,omitempty"`
 }
 
 // Connections tells of the guest's connections what Begin.Connections does, as soon as they

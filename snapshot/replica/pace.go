@@ -16,9 +16,15 @@ type Progress struct {
 // progress is written by the sender, read by anybody.
 type progress struct{ bytes, pages, of atomic.Uint64 }
 
+func (p *progress) begin(pages uint64) {
+	p.pages.Store(0)
+	p.of.Store(pages)
+}
+
 // Progress says how far the checkpoint under way is.
 func (s *Sender) Progress() Progress {
-	return Progress{Bytes: s.progress.bytes.Load(), Pages: s.progress.pages.Load(), Of: s.progress.of.Load()}
+	of := s.progress.of.Load()
+	return Progress{Bytes: s.progress.bytes.Load(), Pages: min(s.progress.pages.Load(), of), Of: of}
 }
 
 // pace holds chunks back so that no more bytes a second are sent than allowed.

@@ -19,7 +19,7 @@ const (
 	// between paysSoonest and paysLatest of them pass between two trials.
 	paysTrial   = 4
 	paysAgain   = 2   // measurements after one that said nothing
-	paysClear   = 1.5 // times as slow, after which a trial ends at once
+	paysClear   = 1.2 // times as slow, after which a trial ends at once
 	paysSoonest = 4
 	paysLatest  = 256
 )
@@ -45,6 +45,10 @@ type pays struct {
 
 // begin is the time of a checkpoint's first frame.
 func (p *pays) begin(now time.Time) { p.bytes, p.as, p.began, p.windows = 0, 0, now, 0 }
+
+// hope begins with compression where nothing is known yet: on a fast link a wrong guess costs less
+// time than the other one does on a slow link.
+func (p *pays) hope() { p.on = p.on || p.cost == [2]float64{} }
 
 // compress tells whether the next chunk is to be compressed.
 func (p *pays) compress() bool { return p.on != (p.trying > 0) }

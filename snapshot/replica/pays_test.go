@@ -124,3 +124,15 @@ func TestCompressionAfterRowsThatDoNot(t *testing.T) {
 		t.Errorf("%d of 400 chunks were compressed", n)
 	}
 }
+
+// TestFirstImageBeginsCompressed: on a slow link hardly any of it goes plain, on a fast one most does.
+func TestFirstImageBeginsCompressed(t *testing.T) {
+	for link, want := range map[float64]bool{117e6: true, 1.17e9: false} {
+		var p pays
+		p.hope()
+		_, n := wireModel{link, 400e6, 0.5, 4 << 20}.send(&p, time.Unix(0, 0), 200<<20)
+		if want && n < 720 || !want && n > 200 {
+			t.Errorf("link of %.0f bytes a second: %d of 800 chunks were compressed", link, n)
+		}
+	}
+}

@@ -51,6 +51,9 @@ type receiver struct {
 	chunk   Chunk   // reused: its buffer is as large as a chunk
 }
 
+// drafted tells whether what is open is a draft.
+func (in *receiver) drafted() bool { return in.open && in.begin.Draft }
+
 func (in *receiver) run(ctx context.Context) error {
 	ready, err := in.replica.ready(ctx)
 	if err != nil {
@@ -81,7 +84,7 @@ func (r *Replica) ready(ctx context.Context) (Ready, error) {
 	if err := r.mend(); err != nil {
 		return Ready{}, err
 	}
-	ready := Ready{Floor: r.floor.Load(), Newest: r.seen.Epoch, Highest: r.seen.Sequence, Memory: r.memory, Room: r.room(), Listens: true, Unpacks: true, Quick: true}
+	ready := Ready{Floor: r.floor.Load(), Newest: r.seen.Epoch, Highest: r.seen.Sequence, Memory: r.memory, Room: r.room(), Listens: true, Unpacks: true, Quick: true, Drafts: true}
 	known := func(epoch, sequence uint64) {
 		if (Begin{Epoch: ready.Newest, Sequence: ready.Highest}).before(epoch, sequence) {
 			ready.Newest, ready.Highest = epoch, sequence
@@ -130,6 +133,9 @@ func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
 	if err := wire.Decode(body, &b); err != nil {
 		return err
 	}
+	if in.drafted() {
+		return in.goOn(ctx, b)
+	}
 	if in.open {
 		return fmt.Errorf("checkpoint %d/%d begun inside %d/%d: %w", b.Epoch, b.Sequence, in.begin.Epoch, in.begin.Sequence, errProtocol)
 	}
@@ -163,7 +169,7 @@ func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
 	if err := wire.Decode(body, &end); err != nil {
 		return err
 	}
-	if !in.open || end.Epoch != in.begin.Epoch || end.Sequence != in.begin.Sequence {
+	if !in.open || in.drafted() || end.Epoch != in.begin.Epoch || end.Sequence != in.begin.Sequence {
 		return fmt.Errorf("end of checkpoint %d/%d out of place: %w", end.Epoch, end.Sequence, errProtocol)
 	}
 	acknowledge := sync.OnceValue(func() error {
@@ -193,6 +199,12 @@ func (in *receiver) handleVoid(ctx context.Context, body []byte) error {
 	if err := wire.Decode(body, &v); err != nil {
 		return err
 	}
+	if in.drafted() {
+		in.open, in.refusal = false, nil
+		if err := in.drop(); err != nil {
+			return err
+		}
+	}
 	if in.open {
 		return fmt.Errorf("void inside a checkpoint: %w", errProtocol)
 	}
@@ -209,7 +221,7 @@ func (in *receiver) handleConnections(ctx context.Context, body []byte) error {
 	if err := wire.Decode(body, &m); err != nil {
 		return err
 	}
-	if in.open || len(m.Open) > maxConnections {
+	if in.open && !in.drafted() || len(m.Open) > maxConnections {
 		return fmt.Errorf("connections of %d bytes, inside a checkpoint: %t: %w", len(m.Open), in.open, errProtocol)
 	}
 	r := in.replica

@@ -57,6 +57,8 @@ type Sender struct {
 	listens  bool          // the peer understands Connections
 	unpacks  bool          // and device state that is packed
 	quick    bool          // and pages that are compressed with S2
+	drafts   bool          // and a draft, and it has no checkpoint that one would displace
+	draft    *outflow      // that the next checkpoint goes on from; nil: there is none
 	idle     *time.Timer   // of the Send under way
 	pays     pays
 	pace     pace
@@ -138,6 +140,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 	}
 	s.compare(ready)
 	s.room, s.listens, s.unpacks, s.quick = ready.Room, ready.Listens, ready.Unpacks, ready.Quick
+	s.drafts = ready.Drafts && !ready.Memory
 	return ready, nil
 }
 
@@ -192,6 +195,7 @@ func (s *Sender) Forget() {
 }
 
 func (s *Sender) detach() {
+	s.draft = nil
 	if s.stream != nil {
 		_ = s.stream.Close()
 		s.stream = nil

@@ -19,31 +19,57 @@ import (
 // ErrTaken: there is nothing more to send.
 func (s *Sender) Send(ctx context.Context, out Outgoing) (Sent, error) {
 	started := time.Now()
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	s.idle = time.AfterFunc(s.cfg.AckTimeout, func() { cancel(context.DeadlineExceeded) })
-	defer s.idle.Stop()
-	s.pace.waited = 0
-	sent, err := s.send(ctx, out)
-	sent.Duration, sent.Waited, sent.Rate = time.Since(started), s.pace.waited, s.pays.rate()
+	ctx, end := s.watched(ctx)
+	defer end()
+	flow := s.draft
+	if flow == nil {
+		flow = newOutflow(false)
+	}
+	sent, err := s.send(ctx, out, flow)
+	sent.Duration, sent.Waited, sent.Rate = flow.took+time.Since(started), flow.waited+s.pace.waited, s.pays.rate()
 	if err != nil {
 		return sent, fmt.Errorf("send checkpoint %d/%d: %w", s.cfg.Epoch, out.Sequence, err)
 	}
 	return sent, nil
 }
 
-func (s *Sender) send(ctx context.Context, out Outgoing) (Sent, error) {
+// watched gives a context that ends when nothing gets out for too long.
+func (s *Sender) watched(ctx context.Context) (_ context.Context, end func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	idle := time.AfterFunc(s.cfg.AckTimeout, func() { cancel(context.DeadlineExceeded) })
+	s.idle, s.pace.waited = idle, 0
+	return ctx, func() { idle.Stop(); cancel(nil) }
+}
+
+// outflow is what has gone out of a checkpoint, and of its draft.
+type outflow struct {
+	memory.Summary
+	digest       *memory.Digest
+	drafted      bool
+	bulk         bool          // it holds back for the deltas of other guests
+	urgent       bool          // see Outgoing
+	took, waited time.Duration // the draft
+}
+
+func newOutflow(drafted bool) *outflow {
+	return &outflow{digest: memory.NewDigest(), drafted: drafted, bulk: drafted}
+}
+
+func (s *Sender) send(ctx context.Context, out Outgoing, flow *outflow) (Sent, error) {
 	if s.stream == nil {
 		return Sent{}, fmt.Errorf("no stream: %w", ErrLink)
 	}
 	if out.Sequence == 0 || out.Sequence > s.number || out.Sequence <= s.base || out.Sequence <= s.pending.Sequence {
 		return Sent{}, fmt.Errorf("it is not the number given out last, %d: %w", s.number, errUsed)
 	}
+	s.draft = nil
 	b := Begin{Epoch: s.cfg.Epoch, Sequence: out.Sequence, Base: s.base, Root: s.root, Outdated: out.Outdated,
 		RAMSize: s.cfg.Shadow.Size(), RunState: out.RunState, Time: out.Time, Spec: s.cfg.Spec, Connections: out.Connections, Awaited: out.Awaited, Held: out.Held}
 	full := s.root == 0
 	if full {
 		b.Base, b.Root = 0, out.Sequence
+	}
+	if full && !flow.drafted {
 		var err error
 		if b.Needs, err = s.cfg.Shadow.MarkAll(s.delta); err != nil {
 			return Sent{}, err
@@ -59,15 +85,15 @@ func (s *Sender) send(ctx context.Context, out Outgoing) (Sent, error) {
 	s.delta.Reset()
 	s.pending = b
 	sent, started := Sent{Full: full}, time.Now()
-	bulk := full || s.unproved.Pages() > bulkPages
-	s.cfg.Share.begin(bulk)
-	defer s.cfg.Share.end(bulk)
+	flow.bulk, flow.urgent = full || s.unproved.Pages() > bulkPages, out.Urgent
+	s.cfg.Share.begin(flow.bulk)
+	defer s.cfg.Share.end(flow.bulk)
 	err := s.bounded(ctx, func() error {
 		var err error
-		if sent.Summary, sent.Blob, err = s.transmit(ctx, b, out, bulk); err != nil {
+		if sent.Blob, err = s.transmit(ctx, b, out, flow); err != nil {
 			return err
 		}
-		sent.Out = time.Since(started)
+		sent.Summary, sent.Out = flow.Summary, flow.took+time.Since(started)
 		err = s.answer(KindAck, b)
 		s.pays.end(time.Now())
 		return err
@@ -116,30 +142,61 @@ func (s *Sender) offer(b Begin) error {
 	return fmt.Errorf("an image of which nothing was sent is acknowledged: %w", errProtocol)
 }
 
-// transmit writes the frames of a checkpoint.
-func (s *Sender) transmit(ctx context.Context, b Begin, out Outgoing, bulk bool) (sum memory.Summary, state int, err error) {
+// transmit writes the frames of a checkpoint, and says how many bytes its device state took.
+func (s *Sender) transmit(ctx context.Context, b Begin, out Outgoing, flow *outflow) (state int, err error) {
 	blob, packed := out.Blob, false
 	if s.unpacks {
 		blob, packed = pack(blob)
 	}
-	s.progress.pages.Store(0)
-	s.progress.of.Store(s.unproved.Pages())
-	s.pays.begin(time.Now())
-	if err := s.stream.Send(KindBegin, b); err != nil {
-		return sum, 0, err
+	if !flow.drafted { // else it has got nearly to its end
+		s.progress.begin(s.unproved.Pages())
 	}
-	index := uint64(0)
-	sum, err = s.encoder.Encode(ctx, s.cfg.Shadow, s.unproved, memory.EncodeOptions{Choose: s.compress, Quick: s.quickly, SkipZero: b.Base == 0},
+	if err := s.begin(b); err != nil {
+		return 0, err
+	}
+	if err := s.sendPages(ctx, b, flow, b.Base == 0 && !flow.drafted); err != nil {
+		return 0, err
+	}
+	s.progress.pages.Store(s.progress.of.Load())
+	for off := 0; off < len(blob); off += blobPart {
+		part := blob[off:min(off+blobPart, len(blob))]
+		if err := s.stream.Send(KindBlob, Blob{Epoch: b.Epoch, Sequence: b.Sequence, Offset: int64(off), Data: part}); err != nil {
+			return 0, err
+		}
+	}
+	blobSum := sha256.Sum256(out.Blob)
+	if out.Vouch != nil {
+		if err := out.Vouch(); err != nil {
+			return 0, err
+		}
+	}
+	return len(blob), s.stream.Send(KindEnd, End{Epoch: b.Epoch, Sequence: b.Sequence, Chunks: flow.Chunks,
+		Pages: flow.Pages, Zeros: flow.Zeros, Checksum: flow.Checksum, BlobSum: blobSum[:], Packed: packed})
+}
+
+// begin writes the first frame of a checkpoint, or of a draft.
+func (s *Sender) begin(b Begin) error {
+	if b.Base == 0 && s.quick {
+		s.pays.hope()
+	}
+	s.pays.begin(time.Now())
+	return s.stream.Send(KindBegin, b)
+}
+
+// sendPages writes those of unproved. fresh: the peer has zeros there.
+func (s *Sender) sendPages(ctx context.Context, b Begin, flow *outflow, fresh bool) error {
+	sum, err := s.encoder.Encode(ctx, s.cfg.Shadow, s.unproved, memory.EncodeOptions{Choose: s.compress, Quick: s.quickly, SkipZero: fresh},
 		func(chunk memory.Chunk) error {
-			m := Chunk{Epoch: b.Epoch, Sequence: b.Sequence, Index: index, Data: chunk}
-			index++
+			m := Chunk{Epoch: b.Epoch, Sequence: b.Sequence, Index: flow.Chunks, Data: chunk}
+			flow.Chunks++
+			flow.digest.Add(chunk)
 			waiting := time.Now()
-			if !out.Urgent {
+			if !flow.urgent {
 				if err := s.pace.wait(ctx, len(chunk)); err != nil {
 					return err
 				}
 			}
-			if err := s.cfg.Share.chunk(ctx, bulk, len(chunk)); err != nil {
+			if err := s.cfg.Share.chunk(ctx, flow.bulk, len(chunk)); err != nil {
 				return err
 			}
 			s.pays.idle(time.Since(waiting))
@@ -150,24 +207,8 @@ func (s *Sender) transmit(ctx context.Context, b Begin, out Outgoing, bulk bool)
 			s.progress.pages.Add(uint64(chunk.PageBytes() / memory.PageSize))
 			return err
 		})
-	if err != nil {
-		return sum, 0, err
-	}
-	s.progress.pages.Store(s.progress.of.Load())
-	for off := 0; off < len(blob); off += blobPart {
-		part := blob[off:min(off+blobPart, len(blob))]
-		if err := s.stream.Send(KindBlob, Blob{Epoch: b.Epoch, Sequence: b.Sequence, Offset: int64(off), Data: part}); err != nil {
-			return sum, 0, err
-		}
-	}
-	blobSum := sha256.Sum256(out.Blob)
-	if out.Vouch != nil {
-		if err := out.Vouch(); err != nil {
-			return sum, 0, err
-		}
-	}
-	return sum, len(blob), s.stream.Send(KindEnd, End{Epoch: b.Epoch, Sequence: b.Sequence, Chunks: sum.Chunks,
-		Pages: sum.Pages, Zeros: sum.Zeros, Checksum: sum.Checksum, BlobSum: blobSum[:], Packed: packed})
+	flow.Pages, flow.Zeros, flow.Bytes, flow.Checksum = flow.Pages+sum.Pages, flow.Zeros+sum.Zeros, flow.Bytes+sum.Bytes, flow.digest.Sum()
+	return err
 }
 
 // compress tells whether to compress the next chunk.
@@ -220,6 +261,7 @@ func (s *Sender) Void(ctx context.Context, reason string) error {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
 	b := Begin{Epoch: s.cfg.Epoch, Sequence: max(s.number, s.above)}
+	s.draft = nil // the peer drops it, whatever it answers
 	err := s.bounded(ctx, func() error {
 		if err := s.stream.Send(KindVoid, Void{Epoch: b.Epoch, Sequence: b.Sequence, Reason: reason}); err != nil {
 			return err
