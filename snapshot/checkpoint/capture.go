@@ -41,7 +41,7 @@ func (p *Protector) checkpoints(ctx context.Context, interval func() time.Durati
 	var telling sync.WaitGroup
 	defer telling.Wait() // or the replica might count after the link has ended
 	defer cancel()
-	p.passes.due, p.told = time.Since(p.foreseen) > foreseenFor, nil
+	p.told = nil
 	held := p.config.Output == nil
 	var before, skipping time.Time
 	for {
@@ -259,5 +259,6 @@ func (p *Protector) capture(ctx context.Context) (taken instant, err error) {
 		return taken, err
 	}
 	p.passes.done(passes, first, taken.memory.Pages)
+	p.drafted = false
 	return taken, nil
 }

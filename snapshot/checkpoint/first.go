@@ -58,13 +58,15 @@ func (p *Protector) attach(ctx context.Context, stream Stream) error {
 		return errors.Join(err, stream.Close())
 	}
 	defer release()
+	p.passes.due = time.Since(p.foreseen) > foreseenFor
 	_, err = p.sender.Attach(ctx, stream)
 	return err
 }
 
-// draft sends the memory of the running guest to a peer that has none of it, and takes that.
+// draft sends the memory of the running guest to a peer that has none of it, and takes that. A guest
+// that could not be taken after its draft gets no other: one that has crashed would be sent for ever.
 func (p *Protector) draft(ctx context.Context, outdated bool) error {
-	if !p.sender.Drafts(0) {
+	if p.drafted || !p.sender.Drafts(0) {
 		return nil
 	}
 	most, err := memory.Allocated(p.config.RAM)
@@ -73,6 +75,6 @@ func (p *Protector) draft(ctx context.Context, outdated bool) error {
 	}
 	began := time.Now()
 	err = p.sender.Draft(ctx, most, outdated, p.finder.Follow)
-	p.passes.due = time.Since(began) > foreseenFor
+	p.passes.due, p.drafted = time.Since(began) > foreseenFor, err == nil
 	return err
 }

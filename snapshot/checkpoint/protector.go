@@ -140,6 +140,7 @@ type Protector struct {
 	work       work      // of the guest; with checkpoints' goroutine
 	waits      time.Time // since when output waits for the next checkpoint; zero: none does
 	foreseen   time.Time // when the first look at the memory began; with using
+	drafted    bool      // the guest was not taken since its draft; with using
 	rhythm     rhythm    // with checkpoints' goroutine
 	told       []byte    // the connections that the peer has heard of; with checkpoints' goroutine
 	serving    sync.WaitGroup

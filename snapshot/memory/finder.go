@@ -90,6 +90,8 @@ const mostParts = 2048
 // Follow brings over all of the memory of the running guest, so that the first pause needs
 // to look only at what it writes from then on. Nobody else may clear what is dirty. each, if not nil,
 // hears of each part that is in the shadow; its error is the end.
+//
+// A disk's read that is under way is seen when it ends, for QEMU reads through the host's cache.
 func (f *Finder) Follow(ctx context.Context, each func(Range) error) error {
 	f.check()
 	if f.dirty != nil {

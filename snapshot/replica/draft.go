@@ -81,6 +81,9 @@ func (r *Replica) goOn(ctx context.Context, draft *staged, b Begin) error {
 	if err := r.note(b); err != nil {
 		return err
 	}
+	if r.cfg.Room != nil && r.cfg.Room() < 0 {
+		return fmt.Errorf("%w: this host is short of it", errNoRoom)
+	}
 	r.foldAbandoned(b)
 	draft.begin, draft.bytes = b, 0
 	return nil

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"sync/atomic"
 	"testing"
 
 	"vmctl/snapshot/memory"
@@ -153,5 +154,25 @@ func TestNoDraft(t *testing.T) {
 	src.restart()
 	if src.attach(r); src.sender.Drafts(1) {
 		t.Error("a draft is due beside a checkpoint")
+	}
+}
+
+// TestDraftOnAHostThatGetsShort: the draft is given up, and nothing is committed.
+func TestDraftOnAHostThatGetsShort(t *testing.T) {
+	var room atomic.Int64
+	room.Store(ramBytes)
+	cfg := peerIn(t, t.TempDir())
+	cfg.Room = room.Load
+	src, r := newSource(t, 1, 3, cfg.Disks.(testDisks)), mustOpen(t, cfg)
+	src.attach(r)
+	if err := src.draft(); err != nil {
+		t.Fatal(err)
+	}
+	room.Store(-1)
+	if _, _, err := src.checkpoint(); !errors.Is(err, errNoRoom) {
+		t.Errorf("the checkpoint after it: %v", err)
+	}
+	if left, _ := os.ReadDir(cfg.RAMDir); len(left) > 0 {
+		t.Errorf("%v is left", left)
 	}
 }
