@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 
+	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/records"
 )
@@ -13,10 +14,9 @@ import (
 // owner has said that it needs none of it. What a former owner wrote, and may not have
 // reached the present one, is not touched.
 func (s *Side) discard() {
-	if !s.unneeded() {
-		return
+	if standby := s.guest.Now().Standby.State; !s.unneeded() || standby == api.StandbyReady || standby == api.StandbyStarting {
+		return // keepWaiting ends that
 	}
-	s.EndWaiting("the guest is not protected")
 	s.replica.Lock()
 	defer s.replica.Unlock()
 	if !s.unneeded() {
