@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"math"
 	"math/bits"
+	"math/rand/v2"
+
+	"github.com/zeebo/xxh3"
 )
 
 // ErrPart says that a copy has only a part of the memory, and another one was asked for.
@@ -15,16 +17,16 @@ var ErrPart = errors.New("this part of the memory was not copied")
 // Fingerprint tells whether the memory of a guest is still what somebody has kept, in units of 64 KiB:
 // by 64 bits of a hash whose key nobody knows. It costs 128 KiB for each GiB.
 type Fingerprint struct {
-	seed  maphash.Seed
+	seed  uint64
 	units []uint64 // 0: nobody had touched it
 }
 
-func (d *Fingerprint) of(unit []byte) uint64 { return max(maphash.Bytes(d.seed, unit), 1) }
+func (d *Fingerprint) of(unit []byte) uint64 { return max(xxh3.HashSeed(unit, d.seed), 1) }
 
 // Fingerprint is that of the memory which this is a copy of. before is that of the rest if the
 // copy has only a part.
 func (c *Content) Fingerprint(before *Fingerprint) *Fingerprint {
-	d := &Fingerprint{seed: maphash.MakeSeed(), units: make([]uint64, (c.Size()+unitSize-1)/unitSize)}
+	d := &Fingerprint{seed: rand.Uint64(), units: make([]uint64, (c.Size()+unitSize-1)/unitSize)}
 	if c.has != nil {
 		d.seed = before.seed
 		copy(d.units, before.units)
