@@ -13,7 +13,8 @@ import (
 // A delta is written over the RAM of the checkpoint before. What it overwrites
 // is kept as a delta of its own, which leads back: with the record of the
 // checkpoint before, and the disks' mark of it, that one can be resumed too. It
-// costs as much memory as the pages of the newest checkpoint.
+// costs as much memory as the pages of the newest checkpoint. There is none from one whose output
+// leaves with its commit: it would take back writes that the world has heard of, which a boot keeps.
 
 // maxBefore is the part of a guest's RAM that the way back may take: one that is
 // longer is not kept, and neither is one over a full image.
@@ -27,7 +28,7 @@ var errNoBefore = errors.New("too many pages changed")
 // not reached the commit point. nil if there is none to keep.
 func (r *Replica) keepBefore(s *staged) *commit {
 	c := r.rec.Commit
-	if s.delta == nil || c == nil {
+	if s.delta == nil || c == nil || s.begin.Awaited {
 		return nil
 	}
 	b := *c

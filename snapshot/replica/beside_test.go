@@ -75,3 +75,22 @@ func TestAwaitedAndFenced(t *testing.T) {
 		t.Errorf("took over %d", n)
 	}
 }
+
+// TestAwaitedIsNotTakenBack: the checkpoint before lacks writes that the world has heard of.
+func TestAwaitedIsNotTakenBack(t *testing.T) {
+	for _, awaited := range []bool{false, true} {
+		cfg := peerIn(t, t.TempDir())
+		src, r := newSource(t, 1, 3, cfg.Disks.(testDisks)), mustOpen(t, cfg)
+		src.awaited, src.churn = awaited, 3
+		src.attach(r)
+		for range 3 {
+			src.mustCheckpoint()
+		}
+		if _, err := r.TakeOver(t.Context(), 4); err != nil {
+			t.Fatal(err)
+		}
+		if err := r.StepBack(t.Context()); errors.Is(err, ErrNoCheckpoint) != awaited {
+			t.Errorf("awaited %t: %v", awaited, err)
+		}
+	}
+}
