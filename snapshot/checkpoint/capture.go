@@ -20,6 +20,7 @@ const retryCheckpoint = 100 * time.Millisecond
 type Report struct {
 	Sequence uint64
 	Time     time.Time     // of the pause
+	Before   time.Duration // from its beginning until the pause
 	Pause    time.Duration // the guest was stopped
 	Bytes    int64         // RAM and device state sent
 	Full     bool
@@ -211,9 +212,10 @@ func checkpointFor(ctx context.Context, p *Protector, detached func() bool) (Rep
 		return Report{}, err
 	}
 	defer release()
-	if err := p.draft(ctx, detached != nil && detached()); err != nil {
+	if err := (beginning{p}).draft(ctx, detached != nil && detached()); err != nil {
 		return Report{}, err
 	}
+	began := time.Now()
 	taken, err := p.capture(ctx)
 	if err != nil {
 		return Report{}, fmt.Errorf("take a checkpoint: %w", err)
@@ -238,7 +240,7 @@ func checkpointFor(ctx context.Context, p *Protector, detached func() bool) (Rep
 	}
 	p.log.Debug("checkpoint", "sequence", taken.Sequence, "pause", taken.pause, "stop", taken.at.Sub(taken.asked), "memory", taken.memory.Duration,
 		"devices", taken.devices, "continue", taken.going, "send", sent.Out, "acknowledge", sent.Duration-sent.Out, "pages", sent.Pages, "bytes", sent.Bytes+uint64(sent.Blob))
-	return Report{Sequence: taken.Sequence, Time: taken.at, Pause: taken.pause, Full: sent.Full, Copied: taken.memory.Pages,
+	return Report{Sequence: taken.Sequence, Time: taken.at, Before: taken.asked.Sub(began), Pause: taken.pause, Full: sent.Full, Copied: taken.memory.Pages,
 		Bytes: int64(sent.Bytes) + int64(sent.Blob), Sent: sent.Duration, Waited: sent.Waited, Held: taken.held,
 		Memory: int64(sent.Pages) * memory.PageSize, Rate: sent.Rate}, nil
 }

@@ -15,17 +15,20 @@ import (
 // a guest has hardly changed more by then than a pause copies in a moment.
 const foreseenFor = 500 * time.Millisecond
 
+// beginning is a Protector until its first checkpoint.
+type beginning struct{ *Protector }
+
 var errDisksDone = errors.New("the link is free")
 
 // Foresee brings over the memory of a guest of which there is no copy yet, while its
 // mirrors are made and its disks are compared. What it leaves undone the first checkpoint does.
 func (p *Protector) Foresee(ctx context.Context) {
-	if err := p.foresee(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, errDisksDone) {
+	if err := (beginning{p}).foresee(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, errDisksDone) {
 		p.log.Debug("the guest's memory is not copied ahead", "reason", err)
 	}
 }
 
-func (p *Protector) foresee(ctx context.Context) error {
+func (p beginning) foresee(ctx context.Context) error {
 	if err := p.checkRoom(); err != nil || p.shadow == nil {
 		return err
 	}
@@ -51,7 +54,7 @@ func (p *Protector) foresee(ctx context.Context) error {
 }
 
 // attach ends Foresee, and gives the sender its stream.
-func (p *Protector) attach(ctx context.Context, stream Stream) error {
+func (p beginning) attach(ctx context.Context, stream Stream) error {
 	p.disksDone.Store(true)
 	release, err := p.use(ctx)
 	if err != nil {
@@ -65,7 +68,7 @@ func (p *Protector) attach(ctx context.Context, stream Stream) error {
 
 // draft sends the memory of the running guest to a peer that has none of it, and takes that. A guest
 // that could not be taken after its draft gets no other: one that has crashed would be sent for ever.
-func (p *Protector) draft(ctx context.Context, outdated bool) error {
+func (p beginning) draft(ctx context.Context, outdated bool) error {
 	if p.drafted || !p.sender.Drafts(0) {
 		return nil
 	}

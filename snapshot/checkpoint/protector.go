@@ -318,7 +318,7 @@ func (p *Protector) protect(ctx context.Context, cancel context.CancelCauseFunc,
 	if err != nil {
 		return err
 	}
-	if err := p.attach(ctx, stream); err != nil {
+	if err := (beginning{p}).attach(ctx, stream); err != nil {
 		return err
 	}
 	defer p.sender.Close()

@@ -65,7 +65,7 @@ func (r *rhythm) heavy() bool { return r.bytes > heavyBytes }
 
 func (r *rhythm) add(report Report) {
 	pause := report.Pause - report.Held
-	r.pause, r.cost = r.pauses.add(pause), r.costs.add(pause+report.Sent)
+	r.pause, r.cost = r.pauses.add(pause), r.costs.add(report.Before+pause+report.Sent)
 	if !report.Full {
 		r.bytes += (float64(report.Memory) - r.bytes) / 4
 	}

@@ -50,7 +50,7 @@ func TestNext(t *testing.T) {
 		{10 * ms, 0, 0, 1, 500 * ms},         // its output is not held
 	} {
 		r, since := rhythm{busy: test.busy}, time.Time{}
-		r.add(Report{Pause: 10 * ms, Sent: 15 * ms})
+		r.add(Report{Before: 2 * ms, Pause: 10 * ms, Sent: 13 * ms})
 		if test.since > 0 {
 			since = begun.Add(test.since)
 		}

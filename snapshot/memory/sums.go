@@ -3,6 +3,7 @@ package memory
 import (
 	"bytes"
 	"math/rand/v2"
+	"sync"
 
 	"github.com/zeebo/xxh3"
 )
@@ -15,7 +16,17 @@ type sums []uint64
 
 var sumKey = rand.Uint64()
 
-func sumOf(page []byte) uint64 { return max(xxh3.HashSeed(page, sumKey), 1) }
+// hashers have the key spread out already, which is a fifth of the work for a page.
+var hashers = sync.Pool{New: func() any { return xxh3.NewSeed(sumKey) }}
+
+func sumOf(page []byte) uint64 {
+	h := hashers.Get().(*xxh3.Hasher)
+	h.Reset()
+	_, _ = h.Write(page) // never fails
+	sum := h.Sum64()
+	hashers.Put(h)
+	return max(sum, 1)
+}
 
 // note takes in what a page is from here on.
 func (s sums) note(page uint64, content []byte) {

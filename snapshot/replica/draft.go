@@ -62,7 +62,7 @@ func (in *receiver) goOn(ctx context.Context, b Begin) error {
 		return fmt.Errorf("checkpoint %d/%d does not go on from draft %d/%d: %w", b.Epoch, b.Sequence, in.begin.Epoch, in.begin.Sequence, errProtocol)
 	}
 	if in.begin = b; in.refusal == nil {
-		in.refusal = in.replica.goOn(ctx, in.staged, b)
+		in.refusal = in.staged.become(ctx, in.replica, b)
 	}
 	if in.refusal != nil {
 		return in.drop()
@@ -70,12 +70,13 @@ func (in *receiver) goOn(ctx context.Context, b Begin) error {
 	return nil
 }
 
-func (r *Replica) goOn(ctx context.Context, draft *staged, b Begin) error {
+// become admits the image that a draft is to be.
+func (s *staged) become(ctx context.Context, r *Replica, b Begin) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}
 	defer r.release()
-	if err := r.stillGood(draft); err != nil {
+	if err := r.stillGood(s); err != nil {
 		return err
 	}
 	if err := r.note(b); err != nil {
@@ -85,6 +86,6 @@ func (r *Replica) goOn(ctx context.Context, draft *staged, b Begin) error {
 		return fmt.Errorf("%w: this host is short of it", errNoRoom)
 	}
 	r.foldAbandoned(b)
-	draft.begin, draft.bytes = b, 0
+	s.begin, s.bytes = b, 0
 	return nil
 }

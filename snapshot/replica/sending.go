@@ -144,10 +144,6 @@ func (s *Sender) offer(b Begin) error {
 
 // transmit writes the frames of a checkpoint, and says how many bytes its device state took.
 func (s *Sender) transmit(ctx context.Context, b Begin, out Outgoing, flow *outflow) (state int, err error) {
-	blob, packed := out.Blob, false
-	if s.unpacks {
-		blob, packed = pack(blob)
-	}
 	if !flow.drafted { // else it has got nearly to its end
 		s.progress.begin(s.unproved.Pages())
 	}
@@ -158,6 +154,10 @@ func (s *Sender) transmit(ctx context.Context, b Begin, out Outgoing, flow *outf
 		return 0, err
 	}
 	s.progress.pages.Store(s.progress.of.Load())
+	blob, packed := out.Blob, false
+	if s.unpacks { // while the peer takes the pages in
+		blob, packed = pack(blob)
+	}
 	for off := 0; off < len(blob); off += blobPart {
 		part := blob[off:min(off+blobPart, len(blob))]
 		if err := s.stream.Send(KindBlob, Blob{Epoch: b.Epoch, Sequence: b.Sequence, Offset: int64(off), Data: part}); err != nil {
