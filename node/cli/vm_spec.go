@@ -220,7 +220,7 @@ func checkEmpty(c *cli.Context) error {
 			}
 			value = int(size)
 		}
-		if (value == 0 || value == 0.0) && !slices.Contains([]string{"priority", "resync-rate", "max-cpus", "cpu-limit", "cpu-weight"}, name) { // there 0 is one
+		if (value == 0 || value == 0.0) && !slices.Contains([]string{"priority", "resync-rate", "max-cpus", "cpu-limit", "cpu-weight", "max-slowdown"}, name) { // there 0 is one
 			return talk.Wrong(c, "--%s 0: use more than 0; %s is the default", name, flag.(cli.DocGenerationFlag).GetDefaultText())
 		}
 	}
