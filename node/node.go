@@ -295,7 +295,7 @@ func (n *Node) runTasks(ctx context.Context, peers net.Listener) {
 		n.tasks.Go(func() { n.servePeer(ctx, peers) })
 	}
 	if n.config.Metrics != "" {
-		server := &metrics.Server{Addr: n.config.Metrics, Source: measuresOf(n), Alarm: func(on bool, text string) { n.alarms.Set("metrics", "", on, text) }, Log: n.log}
+		server := &metrics.Server{Addr: n.config.Metrics, Source: measuresOf(n).Spare(), Alarm: func(on bool, text string) { n.alarms.Set("metrics", "", on, text) }, Log: n.log}
 		n.tasks.Go(func() { server.Run(ctx) })
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/recovery"
 	"vmctl/node/api"
+	"vmctl/node/commands/doing"
 	"vmctl/node/guest"
 	"vmctl/node/state"
 	"vmctl/vm"
@@ -99,7 +100,7 @@ func (b Beside) Here(ctx context.Context) []api.VM {
 	}
 	list := make([]api.VM, len(owned))
 	Each(len(owned), func(i int) {
-		list[i] = viewBriefly(ctx, b.Commands, owned[i])
+		list[i] = viewBriefly(ctx, b.Commands, owned[i], doing.Glance)
 		list[i].Spec = nil
 	})
 	return list

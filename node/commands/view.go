@@ -19,7 +19,7 @@ import (
 
 // view is a guest as this node sees it.
 func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
-	v := viewBriefly(ctx, c, g)
+	v := viewBriefly(ctx, c, g, doing.Ask)
 	if now := g.Now(); v.PID != 0 && now.Running() {
 		v.Addresses = addressesOf(g.Spec(), now.Machine.Addresses.Known())
 	}
@@ -27,7 +27,7 @@ func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
 }
 
 // viewBriefly lacks its addresses, for which the kernel lists all neighbours.
-func viewBriefly(ctx context.Context, c *Commands, g *guest.Guest) api.VM {
+func viewBriefly(ctx context.Context, c *Commands, g *guest.Guest, look doing.Look) api.VM {
 	now := g.Now()
 	spec := now.Record.Spec
 	v := api.VM{
@@ -59,7 +59,7 @@ func viewBriefly(ctx context.Context, c *Commands, g *guest.Guest) api.VM {
 		}
 	}
 	if now.Running() {
-		c.viewMachine(ctx, g, now.Machine, &v)
+		c.viewMachine(ctx, g, now.Machine, look, &v)
 	}
 	start := c.Planner.State(g.ID)
 	v.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
@@ -69,7 +69,7 @@ func viewBriefly(ctx context.Context, c *Commands, g *guest.Guest) api.VM {
 	return v
 }
 
-func (c *Commands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machine, v *api.VM) {
+func (c *Commands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machine, look doing.Look, v *api.VM) {
 	ctx, cancel := context.WithTimeout(ctx, doing.Bound)
 	defer cancel()
 	v.PID, v.QMPSocket, v.Reason = m.Guard().PID(), g.Layout.AgentQMP(), ""
@@ -77,7 +77,7 @@ func (c *Commands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Mac
 	if g.Spec().Display == vm.DisplayVNC {
 		v.VNCSocket = g.Layout.VNC()
 	}
-	doing.View(ctx, m.Guard(), m, v)
+	look(ctx, m, v)
 	if v.Protection.Level != vm.ProtectNone {
 		c.viewProtection(g, m, v)
 	}

@@ -18,7 +18,7 @@ import (
 )
 
 // BenchmarkScrape: what it costs a host with 50 guests, each with a disk and a card, to be asked for
-// its metrics. At a scrape every 5 s the agent must stay below 1 % of a core.
+// its metrics. At a scrape every 5 s that must stay below 1 % of a core.
 func BenchmarkScrape(b *testing.B) {
 	const guests, every, rest = 50, 5 * time.Second, time.Second / 2
 	ctx, must := b.Context(), func(err error) {
@@ -69,12 +69,13 @@ func BenchmarkScrape(b *testing.B) {
 		count(2)
 		time.Sleep(time.Since(began))
 		count(-1)
+		time.Sleep(every - time.Since(began)) // what QEMU has said is good for a while
 	}
 	percent := func(d time.Duration) float64 { return 100 * float64(d) / float64(b.N) / float64(every) }
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(percent(agent), "%core-agent")
 	b.ReportMetric(percent(all), "%core-with-QEMUs")
-	if percent(agent) >= 1 {
-		b.Errorf("the agent takes %.2f %% of a core", percent(agent))
+	if percent(all) >= 1 {
+		b.Errorf("it takes %.2f %% of a core, the agent alone %.2f %%", percent(all), percent(agent))
 	}
 }

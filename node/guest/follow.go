@@ -3,6 +3,7 @@ package guest
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"vmctl/node/events"
 	"vmctl/node/state"
@@ -41,6 +42,7 @@ func (g *Guest) followEvents(ctx context.Context, m *state.Machine) {
 		if !open {
 			return
 		}
+		m.Lately.Changed(time.Now())
 		switch event.Kind {
 		case vm.EventPanicked:
 			(crashed{g}).panicked(ctx, m)

@@ -31,6 +31,7 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), bound)
 	defer cancel()
 	out := tell{to, map[string]*prometheus.Desc{}}
+	usage, unmeasured := c.source.Usage(ctx) // first: a QEMU that has answered is not asked for its state
 	status, err := c.source.Status(ctx)
 	if err != nil {
 		to <- prometheus.NewInvalidMetric(prometheus.NewInvalidDesc(err), err)
@@ -40,9 +41,8 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	for _, v := range status.VMs {
 		out.guest(v)
 	}
-	usage, err := c.source.Usage(ctx)
-	if err != nil {
-		to <- prometheus.NewInvalidMetric(prometheus.NewInvalidDesc(err), err)
+	if unmeasured != nil {
+		to <- prometheus.NewInvalidMetric(prometheus.NewInvalidDesc(unmeasured), unmeasured)
 		return
 	}
 	out.host(usage.Host)

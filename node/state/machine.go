@@ -26,6 +26,7 @@ type Machine struct {
 
 	Addresses Addresses // as its agent says
 	Inside    Inside    // the same
+	Lately    Lately
 	// Open are the connections that the guest had at the checkpoint from which it was
 	// resumed, as far as they are known; nil: it was not resumed.
 	Open        []byte

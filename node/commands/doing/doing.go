@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
 )
@@ -28,6 +29,24 @@ type Guard interface {
 	Status(ctx context.Context) (guard.Status, error)
 }
 
+// Look is a way to fill in what a guest does.
+type Look func(ctx context.Context, m *state.Machine, v *api.VM)
+
+// Ask is the Look that asks guard and QEMU.
+func Ask(ctx context.Context, m *state.Machine, v *api.VM) { View(ctx, m.Guard(), m, v) }
+
+// Glance is the Look that does not, where the guest is known to run. v has its lease: without one it is frozen.
+func Glance(ctx context.Context, m *state.Machine, v *api.VM) {
+	asked := time.Now()
+	if leased := v.Lease != nil && (!v.Lease.Required || v.Lease.RemainingSeconds > 0); leased && m.Lately.Runs(asked) {
+		v.State = string(vm.StateRunning)
+		return
+	}
+	if Ask(ctx, m, v); v.State == string(vm.StateRunning) && v.Reason == "" {
+		m.Lately.Ran(asked)
+	}
+}
+
 // View fills in what a guest does, and what is wrong with that. A guard that hangs, or that
 // somebody has stopped, leaves time to ask QEMU.
 func View(ctx context.Context, leash Guard, m Running, v *api.VM) {
@@ -39,14 +58,14 @@ func View(ctx context.Context, leash Guard, m Running, v *api.VM) {
 		return
 	}
 	mute := errors.Is(err, context.DeadlineExceeded)
-	state, err := Of(ctx, m)
-	if state != "" {
-		v.State = string(state)
+	does, err := Of(ctx, m)
+	if does != "" {
+		v.State = string(does)
 	}
 	switch {
 	case mute:
 		v.Reason = guard.Silent(leash.PID())
-	case state != "" && err != nil:
+	case does != "" && err != nil:
 		v.Reason = err.Error()
 	case errors.Is(err, context.DeadlineExceeded):
 		v.Reason = vm.Silent(v.Name)
@@ -63,16 +82,16 @@ func IsFrozen(ctx context.Context, leash Guard) bool {
 
 // Of is what a guest does. One that stands still for a checkpoint is to its user what it is
 // afterwards: running. After an error it may be known all the same.
-func Of(ctx context.Context, m Running) (state vm.RunState, err error) {
-	if state, err = m.RunState(ctx); err != nil || state != vm.StatePaused {
-		return state, err
+func Of(ctx context.Context, m Running) (does vm.RunState, err error) {
+	if does, err = m.RunState(ctx); err != nil || does != vm.StatePaused {
+		return does, err
 	}
 	err = m.Exclusive(ctx, func(ctx context.Context) error {
 		now, err := m.RunState(ctx)
 		if err == nil {
-			state = now
+			does = now
 		}
 		return err
 	})
-	return state, err
+	return does, err
 }

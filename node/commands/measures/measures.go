@@ -22,7 +22,13 @@ import (
 const bound = time.Second
 
 // Measures is api.Measurer, and what the Prometheus room reads.
-type Measures struct{ Commands commands.Beside }
+type Measures struct {
+	Commands commands.Beside
+	sparing  bool // what a QEMU has said lately will do
+}
+
+// Spare gives measures for who asks often: the counts of disks may be some seconds old.
+func (m *Measures) Spare() *Measures { return &Measures{Commands: m.Commands, sparing: true} }
 
 // Status is the state of this node and of the guests that it owns.
 func (m *Measures) Status(ctx context.Context) (api.Status, error) {
@@ -67,7 +73,7 @@ func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 	commands.Each(len(guests), func(i int) {
 		ctx, cancel := context.WithTimeout(ctx, bound)
 		defer cancel()
-		if used, err := usage.Of(ctx, guests[i].machine.Machine, cards); err == nil {
+		if used, err := m.usageOf(ctx, guests[i].machine, cards); err == nil {
 			found[i] = taken(guests[i].Guest, used)
 			found[i].MemoryUsed = guests[i].machine.Inside.MemoryUsed()
 			if age := protect.RPO(guests[i].Now().Protector); age > 0 {
@@ -83,6 +89,16 @@ func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 	}
 	slices.SortFunc(out.Guests, func(a, b api.GuestUsage) int { return cmp.Compare(a.VM, b.VM) })
 	return out, nil
+}
+
+func (m *Measures) usageOf(ctx context.Context, machine *state.Machine, cards map[string]usage.Card) (usage.Guest, error) {
+	var said *usage.Disks
+	if m.sparing {
+		said = machine.Lately.Disks(time.Now())
+	}
+	used, err := usage.Of(ctx, machine.Machine, cards, said)
+	machine.Lately.Answered(used.Said)
+	return used, err
 }
 
 // PeerUsage implements api.Measurer.
