@@ -13,7 +13,7 @@ export GOFLAGS := $(filter-out $(FLAGS),$(GOFLAGS)) $(FLAGS)
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo 0.0.0)
 FUZZTIME ?= 10s
-PACKAGES := qemu-system-x86 qemu-utils seabios busybox-static iproute2 lz4 nftables iptables e2fsprogs kmod gcc libc6-dev rpm fence-agents openssl mmdebstrap xz-utils ovmf swtpm xorriso dosfstools
+PACKAGES := qemu-system-x86 qemu-utils seabios busybox-static iproute2 lz4 nftables iptables e2fsprogs kmod gcc libc6-dev rpm fence-agents openssl mmdebstrap xz-utils ovmf swtpm xorriso dosfstools util-linux-extra
 
 # Tests with hosts, networks and real guests: run without the race detector.
 E2E := ./node/e2e ./node/e2e/container ./node/e2e/faults ./node/e2e/lab ./node/e2e/bench/...
@@ -177,7 +177,7 @@ bench: deps guest
 # What a scrape of metrics costs a host with 50 guests.
 .PHONY: bench-metrics
 bench-metrics: guest
-	go test -vet=off -run '^$$' -bench Scrape -benchtime 30x ./node/e2e
+	go test -vet=off -run '^$$' -bench Scrape -benchtime 36x ./node/e2e
 
 # One witness for up to a thousand pairs: no guests, no QEMU.
 .PHONY: bench-witness

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -95,6 +96,30 @@ func TestHog(t *testing.T) {
 		t.Errorf("its neighbour writes %.1f MiB/s", free)
 	}
 	s.refuses("would be killed", "vm", "set", "hog", "--memory-max", "128M")
+	s.vmctl("vm", "kill", "hog")
+}
+
+// TestMemoryHog: a guest that fills its memory, and the host's cache with its disk, takes its limit and lives.
+// Its neighbour has none, and takes more.
+func TestMemoryHog(t *testing.T) {
+	const limit, written = 700, 880 // MiB
+	s := shell{strangers: strangersWithoutPower(t)}
+	s.host.Groups = true
+	s.must(s.host.PowerOn(t.Context()))
+	takes := func(name, address string, flags ...string) float64 {
+		g := s.guest(s.host, name, address, append(flags, "--disk", "1G")...)
+		s.must(g.Says(t.Context(), fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8), "0"))
+		taken, err := lab.MemoryTaken(s.host.Process(t.Context(), g.UUID), filepath.Join(s.host.StateDir(), "guests", g.UUID, "disks", "disk0.raw"))
+		s.must(err)
+		t.Logf("%s takes %d MiB", name, taken>>20)
+		return float64(taken >> 20)
+	}
+	if hog := takes("hog", "10.77.0.61", "--memory-max", fmt.Sprint(limit, "M")); hog > 1.1*limit || *quietMachine && hog < 0.9*limit {
+		t.Errorf("that is not within a tenth of %d", limit)
+	}
+	if free := takes("free", "10.77.0.62"); *quietMachine && free < 1.2*limit {
+		t.Error("the same work takes no more without a limit")
+	}
 	s.vmctl("vm", "kill", "hog")
 }
 

@@ -1,0 +1,32 @@
+package lab
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+)
+
+// MemoryTaken is how many bytes a process has of its own and shares, and the host's cache has of a file.
+// No control group is asked.
+func MemoryTaken(pid int, path string) (taken int64, err error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	if err != nil {
+		return 0, err
+	}
+	for _, word := range []string{"RssAnon:", "RssShmem:"} {
+		_, rest, _ := strings.Cut(string(status), word)
+		var kilobytes int64
+		if _, err := fmt.Sscan(rest, &kilobytes); err != nil {
+			return 0, fmt.Errorf("read %s of process %d: %w", word, pid, err)
+		}
+		taken += kilobytes << 10
+	}
+	out, err := exec.Command("fincore", "--bytes", "--noheadings", "--output", "RES", path).Output()
+	if err != nil {
+		return 0, fmt.Errorf("ask what is cached of %s: %w", path, err)
+	}
+	cached, err := strconv.ParseInt(strings.TrimSpace(string(out)), 10, 64)
+	return taken + cached, err
+}
