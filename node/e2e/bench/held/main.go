@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"time"
 
 	"vmctl/node/e2e/bench/samples"
@@ -28,9 +29,16 @@ func main() {
 }
 
 // way is how the guest is protected.
-type way struct{ Level, Latency string }
+type way struct{ Level, Latency, Slowdown string }
 
-var ways = []way{{"none", ""}, {"resume", ""}, {"ft", "100ms"}, {"ft", "50ms"}, {"ft", "20ms"}}
+var ways = []way{{"none", "", ""}, {"resume", "", ""}, {"ft", "100ms", ""}, {"ft", "50ms", ""}, {"ft", "20ms", ""}, {"ft", "20ms", "75"}}
+
+func (w way) String() string {
+	if w.Slowdown != "" {
+		return fmt.Sprintf("%s %s, %s %%", w.Level, w.Latency, w.Slowdown)
+	}
+	return strings.TrimSpace(w.Level + " " + w.Latency)
+}
 
 // kind is a guest: its processors, and how much memory it changes in a second, in MB.
 type kind struct{ CPUs, Load int }
@@ -85,14 +93,14 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, k kind, r
 			w := ways[(i+round)%len(ways)] // nobody is always first
 			s, err := p.try(ctx, w)
 			if err != nil {
-				return fmt.Errorf("round %d, %s %s: %w", round, w.Level, w.Latency, err)
+				return fmt.Errorf("round %d, %v: %w\n%s\n%s", round, w, err, p.lab.A.Console(p.uuid), lab.Tail(p.lab.A.LogFile(), 10))
 			}
 			s.kind = k
 			if err := samples.Append(raw, s); err != nil {
 				return err
 			}
-			fmt.Printf("%v, round %d, %s %s: answers in %.1f ms (p99 %.1f), %.0f a second, %.1f MB/s out, %.1f in, agent %.0f %%, link %.1f MB/s, %v\n",
-				k, round, w.Level, w.Latency, s.Median, s.P99, s.Rate, s.Bulk, s.In, 100*s.CPU, s.Link, s.Steps)
+			fmt.Printf("%v, round %d, %v: answers in %.1f ms (p99 %.1f), %.0f a second, %.1f MB/s out, %.1f in, agent %.0f %%, link %.1f MB/s, %v\n",
+				k, round, w, s.Median, s.P99, s.Rate, s.Bulk, s.In, 100*s.CPU, s.Link, s.Steps)
 		}
 	}
 	return nil

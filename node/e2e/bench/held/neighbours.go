@@ -58,14 +58,32 @@ func neighbours(ctx context.Context, binary string, files lab.GuestFiles, raw st
 		}
 	}
 	for round := range *rounds {
-		for _, beside := range []string{rests, bare, wild} {
-			if err := become(ctx, l.A, beside); err != nil {
-				return err
+		for _, latency := range latencies {
+			if err := takeTurns(ctx, l, names, addresses[:3], latency, raw); err != nil {
+				return fmt.Errorf("round %d, %s: %w", round, latency, err)
 			}
-			time.Sleep(2 * time.Second) // the intervals find their length
-			if err := askAll(l, addresses[:3], beside, raw); err != nil {
-				return fmt.Errorf("round %d, the fourth %s: %w", round, beside, err)
-			}
+		}
+	}
+	return nil
+}
+
+// latencies are what the four may take. Two processors do not give the first to so many.
+var latencies = []string{"25ms", "100ms"}
+
+// takeTurns asks guests while the fourth does one thing after the other.
+func takeTurns(ctx context.Context, l *lab.Lab, names, addresses []string, latency, raw string) error {
+	for _, name := range names {
+		if _, err := l.A.CLI(ctx, "vm", "set", name, "--latency", latency); err != nil {
+			return err
+		}
+	}
+	for _, beside := range []string{rests, bare, wild} {
+		if err := become(ctx, l.A, beside); err != nil {
+			return err
+		}
+		time.Sleep(2 * time.Second) // the intervals find their length
+		if err := askAll(l, addresses, latency, beside, raw); err != nil {
+			return fmt.Errorf("the fourth %s: %w", beside, err)
 		}
 	}
 	return nil
@@ -98,7 +116,7 @@ func become(ctx context.Context, h *lab.Host, beside string) error {
 }
 
 // askAll asks guests at the same time.
-func askAll(l *lab.Lab, addresses []string, beside, raw string) error {
+func askAll(l *lab.Lab, addresses []string, latency, beside, raw string) error {
 	type answer struct {
 		waits []float64
 		err   error
@@ -122,7 +140,7 @@ func askAll(l *lab.Lab, addresses []string, beside, raw string) error {
 		if failed = errors.Join(failed, a.err); a.err != nil {
 			continue
 		}
-		s := Sample{Time: time.Now(), Level: "ft", Beside: beside, Median: samples.Median(a.waits), P99: samples.Quantile(a.waits, 0.99)}
+		s := Sample{Time: time.Now(), Level: "ft", Latency: latency, Beside: beside, Median: samples.Median(a.waits), P99: samples.Quantile(a.waits, 0.99)}
 		fmt.Printf("%s, the fourth %s: answers in %.1f ms (p99 %.1f)\n", besides, beside, s.Median, s.P99)
 		failed = errors.Join(failed, samples.Append(raw, s))
 	}

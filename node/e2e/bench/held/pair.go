@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,10 @@ const bulk = 4 << 20
 const quiet = "guest.rate=1"
 
 // pair is two hosts with a guest on the first.
-type pair struct{ lab *lab.Lab }
+type pair struct {
+	lab  *lab.Lab
+	uuid string
+}
 
 func newPair(ctx context.Context, binary string, files lab.GuestFiles, k kind) (_ *pair, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
@@ -47,23 +51,25 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles, k kind) (
 	if err := l.Form(ctx); err != nil {
 		return nil, err
 	}
-	line := fmt.Sprintf("%s guest.memory=32M guest.dirty=%dK", lab.KernelLine(), max(64, k.Load<<10))
+	// Without GOGC its program takes twice its memory in the end, which the guest does not have.
+	line := fmt.Sprintf("%s GOGC=25 guest.memory=32M guest.dirty=%dK", lab.KernelLine(), max(64, k.Load<<10))
 	if k.Load == 0 {
 		line += " " + quiet
 	}
-	if _, err := l.A.CreateGuest(ctx, files, "--memory", "128M", "--cpus", strconv.Itoa(k.CPUs), "--append", line); err != nil {
+	v, err := l.A.CreateGuest(ctx, files, "--memory", "128M", "--cpus", strconv.Itoa(k.CPUs), "--append", line)
+	if err != nil {
 		return nil, err
 	}
 	_, err = l.WaitAnswer(ctx, patience)
-	return &pair{l}, err
+	return &pair{l, v.UUID}, err
 }
 
 // try protects the guest in one way, and asks it.
 func (p *pair) try(ctx context.Context, w way) (s Sample, err error) {
-	s.Level, s.Latency, s.Time = w.Level, w.Latency, time.Now()
+	s.Level, s.Latency, s.Slowdown, s.Time = w.Level, w.Latency, w.Slowdown, time.Now()
 	args := []string{"vm", "set", lab.GuestName, "--protection", w.Level}
 	if w.Latency != "" {
-		args = append(args, "--latency", w.Latency)
+		args = append(args, "--latency", w.Latency, "--max-slowdown", cmp.Or(w.Slowdown, "0"))
 	}
 	owner := p.lab.A
 	if _, err := owner.CLI(ctx, args...); err != nil {

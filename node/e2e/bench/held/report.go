@@ -14,6 +14,7 @@ type Sample struct {
 	Time        time.Time          `json:"time"`
 	Level       string             `json:"level"`
 	Latency     string             `json:"latency"`
+	Slowdown    string             `json:"slowdown,omitempty"`
 	Median      float64            `json:"median"` // of an answer
 	P99         float64            `json:"p99"`
 	Rate        float64            `json:"rate"` // answers a second
@@ -31,7 +32,7 @@ const head = `# Held output
 One client asks a guest over one TCP connection, one question after the other, then fetches 4 MB, and gives it as much. With ` + "`ft`" + ` each
 packet of the guest waits until the other host has a checkpoint that contains it. All ways take turns on one guest. Command:
 ` + "`make bench-ft`" + `. All on one machine with two processors, hosts as namespaces, the guest emulated (TCG, 128 MB). This kernel does not say which
-memory was written: every pause reads all of it. Medians.
+memory was written: every pause reads all of it. "75 %" is ` + "`--max-slowdown 75`" + `. Medians.
 
 | CPUs | guest changes | protection | n | answer, ms | 1 of 100, ms | answers a second | out, MB/s | in, MB/s | agent, of a core | link, MB/s |
 |---|---|---|---|---|---|---|---|---|---|---|
@@ -48,10 +49,10 @@ has all up to *continue*.
 const four = `
 ## Four guests
 
-All four have ` + "`ft`" + ` with 25 ms and are on one host. A client asks each of three, and the fourth has one CPU's work.
+All four have ` + "`ft`" + ` and are on one host. A client asks each of three, and the fourth has one CPU's work.
 
-| the fourth | n | answer, ms | 1 of 100, ms |
-|---|---|---|---|
+| latency | the fourth | n | answer, ms | 1 of 100, ms |
+|---|---|---|---|---|
 `
 
 const others = `
@@ -75,7 +76,7 @@ func report(all []Sample) string {
 		for _, w := range ways {
 			pick := func(value func(Sample) float64) []float64 {
 				return samples.Of(all, func(s Sample) bool {
-					return s.Beside == "" && s.kind == k && s.Level == w.Level && s.Latency == w.Latency
+					return s.Beside == "" && s.kind == k && w == way{s.Level, s.Latency, s.Slowdown}
 				}, value)
 			}
 			median := func(value func(Sample) float64) float64 { return samples.Median(pick(value)) }
@@ -83,7 +84,7 @@ func report(all []Sample) string {
 			if n == 0 {
 				continue
 			}
-			row := fmt.Sprintf("| %d | %d MB/s | %s |", k.CPUs, k.Load, strings.TrimSpace(w.Level+" "+w.Latency))
+			row := fmt.Sprintf("| %d | %d MB/s | %v |", k.CPUs, k.Load, w)
 			fmt.Fprintf(&page, "%s %d | %.1f | %.1f | %.0f | %.1f | %.1f | %.0f %% | %.1f |\n", row, n,
 				median(func(s Sample) float64 { return s.Median }), median(func(s Sample) float64 { return s.P99 }), median(func(s Sample) float64 { return s.Rate }),
 				median(func(s Sample) float64 { return s.Bulk }), median(func(s Sample) float64 { return s.In }),
@@ -99,12 +100,14 @@ func report(all []Sample) string {
 		}
 	}
 	page.WriteString(profile + times.String() + four)
-	for _, beside := range []string{rests, bare, wild} {
-		pick := func(value func(Sample) float64) []float64 {
-			return samples.Of(all, func(s Sample) bool { return s.Beside == beside }, value)
-		}
-		if medians := pick(func(s Sample) float64 { return s.Median }); len(medians) > 0 {
-			fmt.Fprintf(&page, "| %s | %d | %.1f | %.1f |\n", beside, len(medians), samples.Median(medians), samples.Median(pick(func(s Sample) float64 { return s.P99 })))
+	for _, latency := range latencies {
+		for _, beside := range []string{rests, bare, wild} {
+			pick := func(value func(Sample) float64) []float64 {
+				return samples.Of(all, func(s Sample) bool { return s.Beside == beside && s.Latency == latency }, value)
+			}
+			if medians := pick(func(s Sample) float64 { return s.Median }); len(medians) > 0 {
+				fmt.Fprintf(&page, "| %s | %s | %d | %.1f | %.1f |\n", latency, beside, len(medians), samples.Median(medians), samples.Median(pick(func(s Sample) float64 { return s.P99 })))
+			}
 		}
 	}
 	return page.String() + others
