@@ -76,13 +76,19 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 	if err != nil {
 		return err
 	}
-	first := 0
-	if n := len(done); n > 0 {
-		first = done[n-1].Round + 1
+	var names []string
+	for _, load := range loads {
+		names = append(names, load.name)
 	}
-	for _, load := range []string{"idle", "10 MB/s"} {
-		if !wanted("idle", "10 MB/s")(load) {
+	for _, load := range loads {
+		if !wanted(names...)(load.name) {
 			continue
+		}
+		first := 0
+		for _, sample := range done {
+			if sample.Load == load.name {
+				first = sample.Round + 1
+			}
 		}
 		if err := under(ctx, binary, files, load, func(s *stage) error {
 			for round := first; round < *rounds && time.Since(began) < *budget; round++ {
@@ -100,13 +106,13 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 						}
 						sample, err := s.move(ctx, way)
 						if err != nil {
-							return fmt.Errorf("round %d, %s, %s: %w", round, way, load, err)
+							return fmt.Errorf("round %d, %s, %s: %w", round, way, load.name, err)
 						}
-						sample.Round, sample.Load, sample.Gigabit = round, load, slow
+						sample.Round, sample.Load, sample.Gigabit = round, load.name, slow
 						if err := samples.Append(raw, sample); err != nil {
 							return err
 						}
-						fmt.Printf("round %d, %s, 1 Gbit/s %t, %s: %.0f ms, silent for %.0f ms, %.1f MB\n", round, load, slow, way, sample.Total, sample.Gap, sample.Sent)
+						fmt.Printf("round %d, %s, 1 Gbit/s %t, %s: %.0f ms, silent for %.0f ms, %.1f MB\n", round, load.name, slow, way, sample.Total, sample.Gap, sample.Sent)
 					}
 				}
 			}
@@ -119,7 +125,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 }
 
 // under has two guests that do the same: one of vmctl's, one of a plain QEMU.
-func under(ctx context.Context, binary string, files lab.GuestFiles, load string, f func(*stage) error) (err error) {
+func under(ctx context.Context, binary string, files lab.GuestFiles, load load, f func(*stage) error) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return err

@@ -26,6 +26,7 @@ const (
 type plain struct {
 	lab     *lab.Lab
 	files   lab.GuestFiles
+	memory  string
 	line    string
 	disk    string
 	qemu    *exec.Cmd
@@ -60,7 +61,7 @@ func (p *plain) start(ctx context.Context, at *lab.Host, more ...string) (*exec.
 	}
 	socket := filepath.Join(p.lab.Dir, fmt.Sprintf("plain%d", p.started))
 	args := append([]string{
-		"netns", "exec", at.Namespace(), at.OwnQEMU(), "-uuid", plainUUID, "-nodefaults", "-display", "none", "-machine", "q35,accel=tcg", "-m", memory, "-smp", "1",
+		"netns", "exec", at.Namespace(), at.OwnQEMU(), "-uuid", plainUUID, "-nodefaults", "-display", "none", "-machine", "q35,accel=tcg", "-m", p.memory, "-smp", "1",
 		"-kernel", p.files.Kernel, "-initrd", p.files.Initrd, "-append", p.line,
 		"-blockdev", "driver=file,node-name=f,locking=off,filename=" + p.disk, "-device", "virtio-blk-pci,drive=f,share-rw=on",
 		"-netdev", "tap,id=n,ifname=plain0,script=no,downscript=no", "-device", "virtio-net-pci,netdev=n,mac=" + plainMAC, "-device", "virtio-rng-pci",

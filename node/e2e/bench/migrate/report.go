@@ -27,7 +27,7 @@ const head = `# Migration
 A running guest is moved to the other host: by QEMU's own ` + "`migrate tcp:`" + `, and by ` + "`vmctl migrate`" + `. They take turns. Command:
 ` + "`make bench-migrate`" + `. All on one machine with two processors, hosts as namespaces, Linux guests (TCG, 224 MB, one CPU)
 that send %d datagrams a second. The idle one has 92 MB of memory that compress to half, and writes a durable record a second; the
-other has 64 MB of those and 32 MB that do not compress, and writes 100 records. Medians; the gap is the time in which nobody
+other has 64 MB of those and 32 MB that do not compress, and writes 100 records. The idle one of 1 GiB has 840 MB. Medians; the gap is the time in which nobody
 heard the guest. *Lost* are guests that hung before or after a move, or booted anew, and count nowhere else: QEMU can miss
 memory that an emulated processor writes while it is copied. vmctl compares memory itself.
 
@@ -43,13 +43,14 @@ memory that an emulated processor writes while it is copied. vmctl compares memo
 `
 
 const tail = `
-## What is missing to QEMU's times
+## Where QEMU's times are missed
 
-| wanted | | why not |
-|---|---|---|
-| protected: a fifth of QEMU's total | on 1 Gbit/s | 0.1 s of a move are the same for any guest and link: checks on both hosts, a last checkpoint, the change of owner |
-| not protected: no longer than QEMU, 0.6 of it on 1 Gbit/s | as long for an idle guest on 1 Gbit/s | the memory is copied on its host before it is sent, is encrypted, and is looked at again before the guest moves; the disks get mirrors first. All this takes the two processors that both hosts and the guest share here |
-| no longer gap than QEMU's | about the same for an idle guest on 1 Gbit/s | the guest stands still until all of its memory was compared once more, its last checkpoint and its new owner are durable on both hosts, and QEMU has loaded its devices. What is left of the gap QEMU has as well: the guest's code is translated anew |
+| wanted | what is in the way |
+|---|---|
+| protected: a fifth of QEMU's total | 0.1 s of a move are the same for any guest and link: checks on both hosts, a last checkpoint, the change of owner |
+| not protected: 0.6 of it on 1 Gbit/s | the small guests compress to 0.56 and more, and disk, kernel and initrd are another 0.22 |
+| not protected: no longer than QEMU | the memory is copied on its host, encrypted, and read again for each checkpoint. Both hosts and the guest share two processors here |
+| no longer gap than QEMU's | this kernel does not say which memory was written, so the guest stands still until all of it was read: 20 ms, and 65 ms for 1 GiB. Its last checkpoint and its new owner are made durable on both hosts, 40 ms, and QEMU loads its devices, 30 ms. The rest QEMU has as well: the guest's code is translated anew |
 `
 
 // report is the page with everything that the samples say.
@@ -57,7 +58,8 @@ func report(all []Sample) string {
 	var page strings.Builder
 	fmt.Fprintf(&page, head, rate)
 	total, gap := func(s Sample) float64 { return s.Total }, func(s Sample) float64 { return s.Gap }
-	for _, load := range []string{"idle", "10 MB/s"} {
+	for _, guest := range loads {
+		load := guest.name
 		for _, slow := range []bool{false, true} {
 			pick := func(way string, value func(Sample) float64) []float64 {
 				return samples.Of(all, func(s Sample) bool { return s.Load == load && s.Gigabit == slow && s.Way == way && !s.Lost }, value)

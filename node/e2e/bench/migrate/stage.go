@@ -17,8 +17,18 @@ const patience = 2 * time.Minute
 // awake bounds the wait for the first sign of life of a guest that was moved.
 const awake = 20 * time.Second
 
-// memory is what a guest has, in megabytes.
-const memory = "224"
+// load is a guest.
+type load struct {
+	name   string
+	memory string // in megabytes
+	work   string // its kernel's words
+}
+
+var loads = []load{
+	{"idle", "224", "guest.memory=4M guest.idle=92M guest.dirty=64K guest.every=100"},
+	{"10 MB/s", "224", "guest.memory=32M guest.idle=64M guest.dirty=10M"},
+	{"idle, 1 GiB", "1024", "guest.memory=4M guest.idle=840M guest.dirty=64K guest.every=100"},
+}
 
 // rate is how often in a second a guest gives a sign of life.
 const rate = 100
@@ -36,16 +46,12 @@ type stage struct {
 	left         bool // the other host may have disks of our guest
 }
 
-func (s *stage) begin(ctx context.Context, files lab.GuestFiles, load string) (err error) {
+func (s *stage) begin(ctx context.Context, files lab.GuestFiles, load load) (err error) {
 	if err := s.lab.Form(ctx); err != nil {
 		return err
 	}
-	work := map[string]string{
-		"idle":    "guest.memory=4M guest.idle=92M guest.dirty=64K guest.every=100",
-		"10 MB/s": "guest.memory=32M guest.idle=64M guest.dirty=10M",
-	}[load]
-	line := fmt.Sprintf("%s guest.rate=%d %s", lab.BenchLine(), rate, work)
-	if s.vm, err = s.ours.at.CreateBenchGuest(ctx, files, "--protection", "none", "--memory", memory+"M", "--append", line); err != nil {
+	line := fmt.Sprintf("%s guest.rate=%d %s", lab.BenchLine(), rate, load.work)
+	if s.vm, err = s.ours.at.CreateBenchGuest(ctx, files, "--protection", "none", "--memory", load.memory+"M", "--append", line); err != nil {
 		return err
 	}
 	if _, err = s.lab.WaitAnswer(ctx, patience); err != nil {
@@ -54,7 +60,7 @@ func (s *stage) begin(ctx context.Context, files lab.GuestFiles, load string) (e
 	if _, err := s.ours.at.CLI(ctx, "vm", "pause", lab.GuestName); err != nil {
 		return err
 	}
-	s.plain = plain{lab: s.lab, files: files, line: strings.Replace(line, "guest.ip="+lab.GuestAddr, "guest.ip=10.77.0.200", 1)}
+	s.plain = plain{lab: s.lab, files: files, memory: load.memory, line: strings.Replace(line, "guest.ip="+lab.GuestAddr, "guest.ip=10.77.0.200", 1)}
 	return s.plain.begin(ctx, s.theirs.at)
 }
 
