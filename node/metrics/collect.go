@@ -17,8 +17,12 @@ type Source interface {
 	Usage(ctx context.Context) (api.NodeUsage, error)
 }
 
-// bound is how long a scrape may take to find everything out.
-const bound = 5 * time.Second
+// How long a scrape may take to find out what guests have used, and how all are. Guests that hang use
+// up the first, and leave the second.
+const (
+	usageBound = 3 * time.Second
+	bound      = 5 * time.Second
+)
 
 // collector asks its source whenever it is asked.
 type collector struct{ source Source }
@@ -28,10 +32,12 @@ func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (c collector) Collect(to chan<- prometheus.Metric) {
-	ctx, cancel := context.WithTimeout(context.Background(), bound)
-	defer cancel()
 	out := tell{to, map[string]*prometheus.Desc{}}
+	ctx, cancel := context.WithTimeout(context.Background(), usageBound)
+	defer cancel()
 	usage, unmeasured := c.source.Usage(ctx) // first: a QEMU that has answered is not asked for its state
+	ctx, cancel = context.WithTimeout(context.Background(), bound)
+	defer cancel()
 	status, err := c.source.Status(ctx)
 	if err != nil {
 		to <- prometheus.NewInvalidMetric(prometheus.NewInvalidDesc(err), err)

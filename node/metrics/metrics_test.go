@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -103,6 +104,25 @@ func TestPart(t *testing.T) {
 	if all := scrape(t, source); !strings.Contains(all, `vmctl_guest_up{vm="till"} 1`) || strings.Contains(all, "vmctl_host_cpus") {
 		t.Error(all)
 	}
+}
+
+// hanging has guests that take all the time that they are given.
+type hanging struct{ known }
+
+func (h hanging) Usage(ctx context.Context) (api.NodeUsage, error) {
+	<-ctx.Done()
+	return h.usage, nil
+}
+
+func (h hanging) Status(ctx context.Context) (api.Status, error) { return h.status, ctx.Err() }
+
+// TestGuestsThatHang leave the time to tell what all of them are.
+func TestGuestsThatHang(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if all := scrape(t, hanging{pair()}); !strings.Contains(all, `vmctl_guest_up{vm="till"} 1`) {
+			t.Error(all)
+		}
+	})
 }
 
 func TestCheck(t *testing.T) {

@@ -22,11 +22,14 @@ type Lately struct {
 	runs, changed time.Time
 }
 
-// Answered notes what QEMU has said of its disks; nil: it does not answer.
+// Answered notes what QEMU has said of its disks; nil: it does not answer. An older answer does not
+// replace a newer one: a counter that falls is taken to have begun anew.
 func (l *Lately) Answered(disks *usage.Disks) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.disks = disks
+	if disks == nil || l.disks == nil || disks.Asked.After(l.disks.Asked) {
+		l.disks = disks
+	}
 }
 
 // Disks is that; nil: QEMU has to be asked.

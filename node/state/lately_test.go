@@ -26,6 +26,9 @@ func TestLately(t *testing.T) {
 	want(5, false, "it does not answer")
 	l.Answered(&usage.Disks{Asked: at(5)})
 	want(5, true, "it answers again")
+	if l.Answered(&usage.Disks{Asked: at(4)}); !l.Disks(at(5)).Asked.Equal(at(5)) {
+		t.Error("an older answer has replaced a newer one")
+	}
 	l.Changed(at(6))
 	l.Ran(at(5))
 	want(6, false, "paused while it was asked")

@@ -65,7 +65,7 @@ func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 	}
 	var guests []running
 	for _, g := range m.Commands.Guests.List() {
-		if now := g.Now(); now.Mine() && now.Running() {
+		if now := g.Now(); now.Leased() && now.Running() { // a frozen one does not answer
 			guests = append(guests, running{g, now.Machine})
 		}
 	}
@@ -92,11 +92,10 @@ func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 }
 
 func (m *Measures) usageOf(ctx context.Context, machine *state.Machine, cards map[string]usage.Card) (usage.Guest, error) {
-	var said *usage.Disks
-	if m.sparing {
-		said = machine.Lately.Disks(time.Now())
+	if !m.sparing {
+		return usage.Of(ctx, machine.Machine, cards, nil)
 	}
-	used, err := usage.Of(ctx, machine.Machine, cards, said)
+	used, err := usage.Of(ctx, machine.Machine, cards, machine.Lately.Disks(time.Now()))
 	machine.Lately.Answered(used.Said)
 	return used, err
 }
