@@ -133,7 +133,11 @@ func TestForeignStopIsLeftAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = second.Close()
-	b.until("pause ended", func() bool { ended, err := b.client.EndPause(t.Context(), 2); return ended && err == nil })
+	// Asked by EndPause before the guard has seen the client go, the pause would end in time.
+	b.until("pause dropped", func() bool { return b.status().Pause == 0 })
+	if ended, err := b.client.EndPause(t.Context(), 2); !ended || err != nil {
+		t.Fatalf("ended %v, %v", ended, err)
+	}
 	if n := b.board.Conts.Load(); n != 0 {
 		t.Errorf("a guest with an I/O error was continued %d times", n)
 	}
