@@ -41,7 +41,7 @@ func specFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "protection", Usage: "`LEVEL`: none, restart (boots on the peer), resume (goes on there) or ft (loses no answer)", DefaultText: otherwise("none")},
 		&cli.Float64Flag{Name: "interval", Usage: "take a checkpoint every so many `SECONDS`", DefaultText: otherwise("0.5")},
 		&cli.StringFlag{Name: "latency", Usage: "with ft: hold what the guest sends for `TIME` at the median, such as 25ms", DefaultText: otherwise("25ms")},
-		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: have it stand still for `PERCENT` of its time at most", DefaultText: otherwise("25, more if it mostly waits")},
+		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: have it stand still for `PERCENT` of its time at most", DefaultText: otherwise("33, more if it mostly waits")},
 		&cli.StringFlag{Name: "degraded", Usage: "with ft and no peer: `ACTION` is run (packets leave at once) or hold", DefaultText: otherwise("run")},
 		&cli.StringFlag{Name: "resync-rate", Usage: "limit a resync of its disks to `SIZE` per second; 0: no limit", DefaultText: otherwise("0")},
 		&cli.StringFlag{Name: "restart", Usage: "start the guest again on this node after it ended; `WHEN` is never, on-failure or always", DefaultText: otherwise("on-failure")},

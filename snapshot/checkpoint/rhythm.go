@@ -6,12 +6,13 @@ import (
 )
 
 // A pause lengthens the interval, so that a guest stands still for a twentieth of its time at
-// most, or for a quarter while it is about to be moved, which takes a few checkpoints, or
-// while others wait for what it sends. A guest that waits for most of its time loses little by
-// standing still: it may do so for longer, if its output waits.
+// most, for a quarter while it is about to be moved, which takes a few checkpoints, and for a
+// third while others wait for what it sends. A guest that waits for most of its time loses little
+// by standing still: it may do so for longer, if its output waits.
 const (
 	pauseShare = 20
 	hasteShare = 4
+	heldShare  = 3
 	idleShare  = 0.6
 )
 
@@ -79,7 +80,7 @@ func (r *rhythm) work(part float64) { r.busy = (r.busy + min(part, 1)) / 2 }
 func (r *rhythm) least(budget Budget) time.Duration {
 	share := budget.Slowdown
 	if share == 0 {
-		share = max(1.0/hasteShare, min(1/(hasteShare*max(r.busy, 0.01)), idleShare))
+		share = max(1.0/heldShare, min(1/(heldShare*max(r.busy, 0.01)), idleShare))
 	}
 	least := time.Duration(float64(r.pause) / share)
 	if r.yields {
@@ -111,7 +112,8 @@ func (r *rhythm) next(begun, since time.Time, interval, soon time.Duration, budg
 	if budget.Latency == 0 || since.IsZero() {
 		return calm
 	}
-	at := since.Add(budget.Latency - r.cost)
+	// A quarter more than it takes: timers are late, and a guest is slow after a pause.
+	at := since.Add(max(budget.Latency-r.cost-r.cost/4, 0))
 	if least := begun.Add(r.least(budget)); at.Before(least) {
 		at = least
 	}

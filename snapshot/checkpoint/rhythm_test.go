@@ -20,7 +20,7 @@ func TestApart(t *testing.T) {
 		{500 * ms, 0, 50 * ms, 5 * ms, 10 * ms, 200 * ms},
 		{500 * ms, 0, 50 * ms, 20 * ms, 80 * ms, 100 * ms},
 		{500 * ms, 0, 50 * ms, 5 * ms, 900 * ms, 50 * ms},
-		{500 * ms, 0, 50 * ms, 90 * ms, 60 * ms, 360 * ms},
+		{500 * ms, 0, 50 * ms, 90 * ms, 60 * ms, 270 * ms},
 	} {
 		r := rhythm{busy: 1}
 		r.add(Report{Pause: test.pause, Sent: test.sent})
@@ -39,12 +39,12 @@ func TestNext(t *testing.T) {
 		slowdown, busy float64
 		want           time.Duration
 	}{
-		{0, 25 * ms, 0, 1, 200 * ms},        // none waits
-		{100 * ms, 25 * ms, 0, 1, 100 * ms}, // at once: a checkpoint takes 25 ms
-		{100 * ms, 60 * ms, 0, 1, 135 * ms}, // it may wait for longer
-		{180 * ms, 60 * ms, 0, 1, 200 * ms}, // the next one comes anyway
-		{10 * ms, 25 * ms, 0, 1, 40 * ms},   // a guest that works: a quarter of its time
-		{10 * ms, 25 * ms, 0, 0.5, 20 * ms},
+		{0, 25 * ms, 0, 1, 200 * ms},                         // none waits
+		{100 * ms, 25 * ms, 0, 1, 100 * ms},                  // at once: a checkpoint takes 25 ms
+		{100 * ms, 60 * ms, 0, 1, 128750 * time.Microsecond}, // it may wait for longer
+		{180 * ms, 60 * ms, 0, 1, 200 * ms},                  // the next one comes anyway
+		{10 * ms, 25 * ms, 0, 1, 30 * ms},                    // a guest that works: a third of its time
+		{10 * ms, 25 * ms, 0, 0.7, 21 * ms},
 		{10 * ms, 25 * ms, 0, 0, 16667 * time.Microsecond},
 		{10 * ms, 25 * ms, 0.1, 0, 100 * ms}, // as its user has it
 		{10 * ms, 0, 0, 1, 500 * ms},         // its output is not held
