@@ -34,7 +34,7 @@ func (h *Host) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 		}
 		s.replica.Lock() // what is being discarded is not here
 		defer s.replica.Unlock()
-		if now := s.guest.Now(); now.Mine() || len(offered) > bootFileLimit {
+		if now := s.guest.Now(); now.Mine() || now.Record.Single || len(offered) > bootFileLimit {
 			return nil, refuse(api.Conflict, "this node does not need these boot files")
 		}
 		dir = s.guest.Layout.Boot()

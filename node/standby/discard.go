@@ -14,8 +14,8 @@ import (
 // owner has said that it needs none of it. What a former owner wrote, and may not have
 // reached the present one, is not touched.
 func (s *Side) discard() {
-	if standby := s.guest.Now().Standby.State; !s.unneeded() || standby == api.StandbyReady || standby == api.StandbyStarting {
-		return // keepWaiting ends that
+	if !s.unneeded() {
+		return
 	}
 	s.replica.Lock()
 	defer s.replica.Unlock()
@@ -23,10 +23,15 @@ func (s *Side) discard() {
 		return
 	}
 	now := s.guest.Now()
+	if now.Standby.State == api.StandbyReady || now.Standby.State == api.StandbyStarting {
+		return // keepWaiting ends that
+	}
 	s.closeLocked()
-	err := errors.Join(s.Remove(), s.removeMoved(now.Place), os.RemoveAll(s.guest.Layout.Disks()), os.RemoveAll(s.guest.Layout.Boot()))
-	if err == nil {
-		err = s.guest.WritePlace(func(p *records.Place) { *p = records.Place{} })
+	err := os.RemoveAll(s.guest.Layout.Boot())
+	if hasDisks(now.Place) {
+		if err = errors.Join(err, s.Remove(), s.removeMoved(now.Place), os.RemoveAll(s.guest.Layout.Disks())); err == nil {
+			err = s.guest.WritePlace(func(p *records.Place) { *p = records.Place{} })
+		}
 	}
 	if err != nil {
 		s.guest.Log.Warn("cannot delete what is left here of a guest that was moved; vmctl tries again", "error", err)
@@ -35,13 +40,19 @@ func (s *Side) discard() {
 	s.host.Journal.Record(events.Info, "copy-removed", now.Record.Spec.Name, fmt.Sprintf("deleted what this node had of %s: it runs on node %s, and is not protected", now.Record.Spec.Name, now.OwnerName()))
 }
 
-// unneeded says whether the files here are a replica, or disks of which the owner has every
-// acknowledged write.
+// unneeded says whether the files here are a replica, disks of which the owner has every
+// acknowledged write, or the boot files of a move that ended before its disks came.
 func (s *Side) unneeded() bool {
 	now := s.guest.Now()
 	if !now.Record.Single || now.Mine() || now.Owner == "" || now.Running() || now.Record.Epoch != now.Epoch {
 		return false
 	}
 	place := now.Place
-	return place.Prepared != 0 || place.Left != nil || place.Epoch != 0 && s.guest.EndedWhole(place.Epoch)
+	if hasDisks(place) {
+		return place.Prepared != 0 || place.Left != nil || s.guest.EndedWhole(place.Epoch)
+	}
+	_, err := os.Stat(s.guest.Layout.Boot())
+	return err == nil
 }
+
+func hasDisks(p records.Place) bool { return p.Prepared != 0 || p.Left != nil || p.Epoch != 0 }

@@ -152,6 +152,11 @@ func (s *Side) waitBase(ctx context.Context) (ram, reason string) {
 // its guard lets it be claimed only under an epoch that is to come.
 func (s *Side) startWaiting(ctx context.Context, ram string) error {
 	s.tell(api.StandbyStarting, "")
+	// Until that was told, the files of a guest that has lost its protection could be deleted.
+	if why := s.guest.Spec().NoStandby(); why != "" {
+		s.tell(api.StandbyOff, why)
+		return nil
+	}
 	prepared := s.guest.Now().Place.Prepared
 	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Replica: true, Offline: true})
 	request.Layout.RAMFile = ram
