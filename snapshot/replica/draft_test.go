@@ -114,7 +114,7 @@ func TestDraftThatIsCut(t *testing.T) {
 func TestDraftIsNeverCommitted(t *testing.T) {
 	t.Run("ended", func(t *testing.T) {
 		cfg, src, r, l := drafting(t, 1)
-		if err := l.Send(KindEnd, End{Epoch: 3, Sequence: src.sender.number}); err != nil {
+		if err := l.Send(KindEnd, End{Epoch: 3, Sequence: src.sender.number.Load()}); err != nil {
 			t.Fatal(err)
 		}
 		if kind, _, err := l.Receive(); err == nil {

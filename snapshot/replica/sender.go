@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"vmctl/snapshot/memory"
@@ -51,7 +52,7 @@ type Sender struct {
 	pending  Begin         // the checkpoint of unproved; Sequence 0: none
 	base     uint64        // last sequence known to be committed
 	root     uint64        // full image it builds on; 0: the next is a full one
-	number   uint64        // last given out here
+	number   atomic.Uint64 // last given out here; whoever keeps the guest takes one beside a Void
 	above    uint64        // highest number that the peer has seen
 	room     int64         // that the peer has for a full image; 0: not known
 	listens  bool          // the peer understands Connections
@@ -177,11 +178,11 @@ func (s *Sender) settle(committed bool) {
 // Number gives the sequence of the next checkpoint; call it before the pause,
 // as it may write to the disk. A number given out is used up.
 func (s *Sender) Number() (uint64, error) {
-	n, err := s.cfg.Numbers.Next(max(s.number, s.above))
+	n, err := s.cfg.Numbers.Next(max(s.number.Load(), s.above))
 	if err != nil {
 		return 0, err
 	}
-	s.number = n
+	s.number.Store(n)
 	return n, nil
 }
 

@@ -59,8 +59,8 @@ func (s *Sender) send(ctx context.Context, out Outgoing, flow *outflow) (Sent, e
 	if s.stream == nil {
 		return Sent{}, fmt.Errorf("no stream: %w", ErrLink)
 	}
-	if out.Sequence == 0 || out.Sequence > s.number || out.Sequence <= s.base || out.Sequence <= s.pending.Sequence {
-		return Sent{}, fmt.Errorf("it is not the number given out last, %d: %w", s.number, errUsed)
+	if out.Sequence == 0 || out.Sequence > s.number.Load() || out.Sequence <= s.base || out.Sequence <= s.pending.Sequence {
+		return Sent{}, fmt.Errorf("it is not the number given out last, %d: %w", s.number.Load(), errUsed)
 	}
 	s.draft = nil
 	b := Begin{Epoch: s.cfg.Epoch, Sequence: out.Sequence, Base: s.base, Root: s.root, Outdated: out.Outdated,
@@ -260,7 +260,7 @@ func (s *Sender) Void(ctx context.Context, reason string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
-	b := Begin{Epoch: s.cfg.Epoch, Sequence: max(s.number, s.above)}
+	b := Begin{Epoch: s.cfg.Epoch, Sequence: max(s.number.Load(), s.above)}
 	s.draft = nil // the peer drops it, whatever it answers
 	err := s.bounded(ctx, func() error {
 		if err := s.stream.Send(KindVoid, Void{Epoch: b.Epoch, Sequence: b.Sequence, Reason: reason}); err != nil {
