@@ -158,7 +158,7 @@ func (s *Shelf) putContent(ctx context.Context, w *repository.Writer, t Taking, 
 		if err := w.Blob(devicePart, t.Devices); err != nil {
 			return bytes, err
 		}
-		if err := w.Stream(ctx, memoryPart, t.Memory.Size(), plainSource{t.Memory}, copied(t.Memory)); err != nil {
+		if err := w.Scattered(ctx, memoryPart, t.Memory.Size(), plainSource{t.Memory}, copied(t.Memory)); err != nil {
 			return bytes, err
 		}
 		if bytes, err = extent(plainSource{t.Memory}); err != nil {

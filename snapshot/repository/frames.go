@@ -29,12 +29,14 @@ type cached struct {
 type pace struct {
 	next  int64 // where the frames end that were read last
 	ahead int
+	run   int // bytes of content that were asked for one after the other
 }
 
 const (
 	mostFrames = 32 // of a mebibyte
 	mostAhead  = 7
 	mostRuns   = 64
+	leastRun   = frameSize / 2 // a shorter one says nothing of what comes next
 )
 
 // claim returns the frame if it is known, and whether the caller has to read it.
@@ -56,24 +58,28 @@ func (c *frameCache) claim(l location) (f *cached, ours bool) {
 	return f, true
 }
 
-// ahead says how many frames to read after one that is not here.
-func (c *frameCache) ahead(l location) (count int) {
+// ahead says how many frames to read after one that is not here, and how long the run is with it.
+func (c *frameCache) ahead(l location) (next pace) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	next.run = l.raw
 	if last, known := c.runs[l.pack]; known && last.next == l.frameID.at {
-		count = min(2*last.ahead+1, mostAhead)
+		if next.run = min(next.run+last.run, leastRun); last.run >= leastRun {
+			next.ahead = min(2*last.ahead+1, mostAhead)
+		}
 	}
-	return count
+	return next
 }
 
 // read remembers which frames were read last.
-func (c *frameCache) read(last location, ahead int) {
+func (c *frameCache) read(last location, run pace) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.runs == nil || len(c.runs) >= mostRuns {
 		c.runs = map[packID]pace{}
 	}
-	c.runs[last.pack] = pace{last.frameID.at + int64(last.stored), ahead}
+	run.next = last.frameID.at + int64(last.stored)
+	c.runs[last.pack] = run
 }
 
 // settle says what a claimed frame has, or why it could not be read: the next one tries
@@ -126,10 +132,10 @@ func (r *Repository) frame(ctx context.Context, l location) ([]byte, error) {
 // read reads a frame that was claimed, and those after it that are likely to be wanted.
 func (r *Repository) read(ctx context.Context, first *cached) {
 	claimed, length := []*cached{first}, int64(first.stored)
-	ahead := r.frames.ahead(first.location)
-	if ahead > 0 {
+	run := r.frames.ahead(first.location)
+	if run.ahead > 0 {
 		r.mu.RLock()
-		following := r.table.following(first.location, ahead)
+		following := r.table.following(first.location, run.ahead)
 		r.mu.RUnlock()
 		for _, l := range following {
 			f, ours := r.frames.claim(l)
@@ -139,7 +145,7 @@ func (r *Repository) read(ctx context.Context, first *cached) {
 			claimed, length = append(claimed, f), length+int64(l.stored)
 		}
 	}
-	r.frames.read(claimed[len(claimed)-1].location, ahead)
+	r.frames.read(claimed[len(claimed)-1].location, run)
 	data, err := get(ctx, r.place, first.pack.file(), first.frameID.at, length)
 	var decoding sync.WaitGroup // takes no thread: who reads may have one already
 	for _, f := range claimed {

@@ -20,14 +20,14 @@ type packer struct {
 
 	mu     sync.Mutex
 	fresh  map[Hash]struct{} // what it has taken
-	open   [2]batch          // blocks of streams, and of lists
-	many   [2]bool           // whether there was a frame of them
-	queue  []*batch          // being compressed
-	pack   []byte            // under construction, its frames closed
-	box    fileBox           // of pack
-	next   indexed           // what pack will be; its directory grows
-	puts   chan struct{}     // a token a pack on its way
-	room   int               // that the next pack will need
+	open   [kinds]batch
+	many   [kinds]bool   // whether there was a frame of them
+	queue  []*batch      // being compressed
+	pack   []byte        // under construction, its frames closed
+	box    fileBox       // of pack
+	next   indexed       // what pack will be; its directory grows
+	puts   chan struct{} // a token a pack on its way
+	room   int           // that the next pack will need
 	flying sync.WaitGroup
 
 	arrived sync.Mutex // guards what follows
@@ -53,6 +53,8 @@ func (r *Repository) newPacker(ctx context.Context) *packer {
 const (
 	ofStream = iota
 	ofList
+	ofScattered // of a stream that is read here and there: a frame has one
+	kinds
 )
 
 // add takes a block that no trusted pack has. It copies the data.
@@ -64,12 +66,12 @@ func (p *packer) add(h Hash, data []byte, kind int) error {
 	}
 	p.fresh[h] = struct{}{}
 	b := &p.open[kind]
-	if b.content == nil && p.many[kind] {
+	if b.content == nil && p.many[kind] && kind != ofScattered {
 		b.content = make([]byte, 0, frameSize+len(data))
 	}
 	b.content = append(b.content, data...)
 	b.blocks = append(b.blocks, block{h, len(data)})
-	if len(b.content) < frameSize {
+	if len(b.content) < frameSize && kind != ofScattered {
 		return nil
 	}
 	p.many[kind] = true

@@ -12,17 +12,12 @@ type Renewed interface {
 }
 
 // Renew makes a target, which is no shorter, have this stream. It may differ in these extents, nil: in
-// all. Blocks that it has already are read there, and nothing is written for them.
+// all. Then blocks that it has already are read there, and nothing is written for them.
 func (s *Stream) Renew(to Renewed, only Extents) error {
-	if only == nil {
-		only = Extents{{0, s.tree.size}}
+	if only != nil {
+		return s.WriteTo(to, only)
 	}
-	block := int64(s.tree.block)
-	whole := Extents{}
-	for _, e := range only {
-		whole = append(whole, Extent{e.Start / block * block, (e.End + block - 1) / block * block})
-	}
-	return s.pieces(whole.Join(nil), func(s *Stream, from, end int64, buf []byte) error {
+	return s.pieces(Extents{{0, s.tree.size}}, func(s *Stream, from, end int64, buf []byte) error {
 		has, err := to.Has(from, end)
 		if err != nil {
 			return err

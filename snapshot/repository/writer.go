@@ -96,17 +96,23 @@ func (w *Writer) Blob(name string, data []byte) error {
 	if len(data) > mostBlob {
 		return fmt.Errorf("%q has %d bytes: make it a stream", name, len(data))
 	}
-	return w.write(w.ctx, Part{Name: name, Size: int64(len(data)), Blob: true}, BytesSource(data), nil)
+	return w.write(w.ctx, Part{Name: name, Size: int64(len(data)), Blob: true}, BytesSource(data), nil, ofStream)
 }
 
 // Stream adds a stream of this size. Changed says where it may differ from the parent's
 // stream of this name, and nothing else is read then; nil: it is not known. Of content that
 // is a Stream, also of another repository, only blocks are read that are not here yet.
 func (w *Writer) Stream(ctx context.Context, name string, size int64, content Source, changed Extents) error {
-	return w.write(ctx, Part{Name: name, Size: size}, content, changed)
+	return w.write(ctx, Part{Name: name, Size: size}, content, changed, ofStream)
 }
 
-func (w *Writer) write(ctx context.Context, p Part, content Source, changed Extents) error {
+// Scattered is Stream for one that is read here and there. Each block is compressed by itself,
+// which takes a little more room.
+func (w *Writer) Scattered(ctx context.Context, name string, size int64, content Source, changed Extents) error {
+	return w.write(ctx, Part{Name: name, Size: size}, content, changed, ofScattered)
+}
+
+func (w *Writer) write(ctx context.Context, p Part, content Source, changed Extents, kind int) error {
 	if !goodName(p.Name) || p.Size < 0 || p.Size > mostStream {
 		return fmt.Errorf("a snapshot cannot have a part %q of %d bytes", p.Name, p.Size)
 	}
@@ -118,7 +124,7 @@ func (w *Writer) write(ctx context.Context, p Part, content Source, changed Exte
 	place := len(w.parts)
 	w.parts = append(w.parts, p)
 	w.mu.Unlock()
-	root, err := w.cut(ctx, p, content, changed)
+	root, err := w.cut(ctx, p, content, changed, kind)
 	if err != nil {
 		return fmt.Errorf("write %q of a snapshot: %w", p.Name, err)
 	}
@@ -222,8 +228,8 @@ type piece struct {
 const pieceSize = 1 << 20
 
 // cut writes the blocks of a stream that are new, and returns the root of its tree.
-func (w *Writer) cut(ctx context.Context, p Part, content Source, changed Extents) (Hash, error) {
-	c := &cutter{w: w, ctx: ctx, block: int64(w.r.header.Block), size: p.Size, content: content, changed: changed, depth: 2 * cap(w.r.threads)}
+func (w *Writer) cut(ctx context.Context, p Part, content Source, changed Extents, kind int) (Hash, error) {
+	c := &cutter{w: w, ctx: ctx, block: int64(w.r.header.Block), size: p.Size, content: content, changed: changed, kind: kind, depth: 2 * cap(w.r.threads)}
 	parent := w.parent
 	if other := w.parents[p.Name]; other != nil {
 		parent = other
@@ -282,6 +288,7 @@ type cutter struct {
 	size    int64
 	content Source
 	changed Extents
+	kind    int   // of its blocks
 	old     *tree // of the parent; nil: nothing can be taken over from it
 	from    *tree // of a source that is a stream itself: its blocks have the same names here
 	tree    *builder
@@ -449,7 +456,7 @@ func (c *cutter) settle() error {
 		if p.done != nil {
 			block := rest[:min(int(c.block), len(rest))]
 			rest = rest[len(block):]
-			if err := c.w.keep(name, block, ofStream); err != nil {
+			if err := c.w.keep(name, block, c.kind); err != nil {
 				return err
 			}
 		}
