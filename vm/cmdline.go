@@ -29,6 +29,8 @@ type Options struct {
 	// Unplugged has cards on bridges and taps lead nowhere: nothing of this host is
 	// touched, and the state is that of a guest all the same.
 	Unplugged bool
+	// SameTaps takes the taps that the last QEMU of the guest has left, which had the same cards.
+	SameTaps bool
 	// CDs are the files in the drives; Start fills them in.
 	CDs []string
 }

@@ -74,7 +74,7 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 		}
 		undo.add(func() error { return removeFile(r.Layout.RAM()) })
 	}
-	if err := attachNICs(p.Network, r.Spec, &undo); err != nil {
+	if err := attachNICs(p.Network, r.Spec, r.Options.SameTaps, &undo); err != nil {
 		return nil, err
 	}
 	if r.Options.Offline {
@@ -199,12 +199,14 @@ func clearRuntime(l Layout) error {
 		removeFile(l.GuestAgent()), removeFile(l.VNC()), removeFile(l.Seed()), removeFile(l.TPMSocket()), removeFile(l.GuardConfig()))
 }
 
-func attachNICs(n Network, s Spec, undo *undoList) error {
+func attachNICs(n Network, s Spec, same bool, undo *undoList) error {
 	for i, nic := range s.NICs {
 		switch tap := s.TapName(i); nic.Type {
 		case NICBridge:
-			if err := n.Attach(tap, nic.Bridge, nic.MAC); err != nil {
-				return fmt.Errorf("nic %d: %w", i, err)
+			if !same || n.CheckTap(tap) != nil {
+				if err := n.Attach(tap, nic.Bridge, nic.MAC); err != nil {
+					return fmt.Errorf("nic %d: %w", i, err)
+				}
 			}
 			undo.add(func() error { return n.Remove(tap) })
 		case NICTap:

@@ -234,7 +234,7 @@ func (g Restoring) resume(ctx context.Context, from records.Restore) (*state.Mac
 				g.WritePlace(func(p *records.Place) { p.Restore, p.Resuming = nil, was }),
 			)
 		},
-	}, vm.Options{Replica: now.Place.Replica})
+	}, vm.Options{Replica: now.Place.Replica, SameTaps: had})
 	if err = errors.Join(err, file.Close()); err != nil {
 		return nil, errors.Join(err, remove(ram))
 	}
