@@ -23,6 +23,7 @@ var (
 	rounds = flag.Int("rounds", 5, "make so many rounds with each size of memory")
 	budget = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
 	more   = flag.Bool("append", false, "keep the samples that are there")
+	only   = flag.Int("only", 0, "measure only the guest with so many MiB")
 	alone  = flag.Bool("alone", false, "leave libvirt out")
 	out    = flag.String("out", "bench/snapshots", "the page's file, without .md")
 )
@@ -64,6 +65,9 @@ func run(ctx context.Context) (err error) {
 		began := time.Now()
 		for round := 0; round < *rounds && time.Since(began) < *budget; round++ {
 			for _, memory := range memories { // a guest that went back has raw disks, on which savevm cannot be
+				if *only != 0 && memory != *only {
+					continue
+				}
 				keep := func(s Sample) error {
 					s.Memory = memory
 					fmt.Printf("%d MiB, %s: %.0f ms, stood still for %.0f ms, %.1f MB; back in %.0f ms\n", memory, s.Way, s.Total, s.Pause, float64(s.Bytes)/1e6, s.Restore)
