@@ -1,6 +1,7 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -149,11 +150,9 @@ func extent(source repository.Source) (bytes int64, err error) {
 
 // putContent writes all of a snapshot, and says how much that is.
 func (s *Shelf) putContent(ctx context.Context, w *repository.Writer, t Taking, earlier string) (bytes int64, err error) {
-	for name, path := range t.Boot {
-		if err := putFile(ctx, w, name, path); err != nil {
-			return bytes, err
-		}
-	}
+	booted := make(chan error, 1)
+	go func() { booted <- putFiles(ctx, w, t.Boot) }() // the rest waits for QEMU at times
+	defer func() { err = cmp.Or(err, <-booted) }()
 	if t.Memory != nil {
 		if err := w.Blob(devicePart, t.Devices); err != nil {
 			return bytes, err
@@ -187,6 +186,15 @@ func (s *Shelf) putContent(ctx context.Context, w *repository.Writer, t Taking, 
 		bytes += has
 	}
 	return bytes, nil
+}
+
+func putFiles(ctx context.Context, w *repository.Writer, paths map[string]string) error {
+	for name, path := range paths {
+		if err := putFile(ctx, w, name, path); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func putFile(ctx context.Context, w *repository.Writer, name, path string) error {
