@@ -38,6 +38,9 @@ func run() error {
 	mux.HandleFunc("/dirty", func(w http.ResponseWriter, r *http.Request) {
 		answer(w, Result{}, b.dirty(number(r, "memory"), order{number(r, "rate"), number(r, "together")}))
 	})
+	mux.HandleFunc("/talk", func(w http.ResponseWriter, r *http.Request) {
+		answer(w, Result{}, talk(r.FormValue("to"), number(r, "rate")))
+	})
 	mux.HandleFunc("/poweroff", func(w http.ResponseWriter, _ *http.Request) { _ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF) })
 	return http.ListenAndServe(":80", mux)
 }

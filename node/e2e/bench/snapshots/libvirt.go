@@ -65,19 +65,14 @@ func libvirtsTurn(ctx context.Context, tree string, files lab.GuestFiles, memory
 	); err != nil {
 		return err
 	}
-	if err := errors.Join(g.Join(ctx, filepath.Join(dir, "qmp")), write(ctx, g, memory/2)); err != nil {
+	if err := errors.Join(g.Join(ctx, filepath.Join(dir, "qmp")), ready(ctx, g, memory)); err != nil {
 		return err
 	}
 	back := func(s Sample, script string) error {
 		s.Total = milliseconds(s.Time)
-		began := time.Now()
-		if err := run(script); err != nil {
+		if err := goBack(ctx, g, &s, func() error { return run(script) }); err != nil {
 			return err
 		}
-		if _, err := g.WaitAnswer(ctx, patience); err != nil {
-			return err
-		}
-		s.Restore = milliseconds(began)
 		return keep(s)
 	}
 

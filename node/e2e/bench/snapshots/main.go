@@ -70,7 +70,7 @@ func run(ctx context.Context) (err error) {
 				}
 				keep := func(s Sample) error {
 					s.Memory = memory
-					fmt.Printf("%d MiB, %s: %.0f ms, stood still for %.0f ms, %.1f MB; back in %.0f ms\n", memory, s.Way, s.Total, s.Pause, float64(s.Bytes)/1e6, s.Restore)
+					fmt.Printf("%d MiB, %s: %.0f ms, stood still for %.0f ms, %.1f MB; first word after %.0f ms, answer after %.0f\n", memory, s.Way, s.Total, s.Pause, float64(s.Bytes)/1e6, s.Word, s.Restore)
 					return samples.Append(raw, s)
 				}
 				err := with(ctx, binary, files, memory, func(g *burdened.Guest) error { return turn(ctx, g, memory, keep) })
@@ -100,6 +100,15 @@ func with(ctx context.Context, binary string, files lab.GuestFiles, memory int, 
 // buffers and a kernel its cache of files.
 const together = 64
 
+// ready has the guest fill half of its memory, and talk.
+func ready(ctx context.Context, g *burdened.Guest, memory int) error {
+	if err := write(ctx, g, memory/2); err != nil {
+		return err
+	}
+	_, err := g.Do(ctx, "/talk", url.Values{"to": {lab.RecordAddr()}, "rate": {"100"}})
+	return err
+}
+
 // write has the guest write to so much of its memory, in MiB.
 func write(ctx context.Context, g *burdened.Guest, size int) error {
 	words := url.Values{"rate": {strconv.Itoa(size << 20)}, "memory": {strconv.Itoa(size << 20)}, "together": {strconv.Itoa(together)}}
@@ -114,7 +123,7 @@ func write(ctx context.Context, g *burdened.Guest, size int) error {
 
 // turn takes snapshots by both, and goes back to one by both.
 func turn(ctx context.Context, g *burdened.Guest, memory int, keep func(Sample) error) error {
-	if err := write(ctx, g, memory/2); err != nil {
+	if err := ready(ctx, g, memory); err != nil {
 		return err
 	}
 	theirs := Sample{Way: bySavevm, Time: time.Now()}
@@ -123,14 +132,9 @@ func turn(ctx context.Context, g *burdened.Guest, memory int, keep func(Sample) 
 		return err
 	}
 	theirs.Total = milliseconds(theirs.Time)
-	began := time.Now()
-	if err := g.Human(ctx, "loadvm bench"); err != nil {
+	if err := goBack(ctx, g, &theirs, func() error { return g.Human(ctx, "loadvm bench") }); err != nil {
 		return err
 	}
-	if _, err := g.WaitAnswer(ctx, patience); err != nil {
-		return err
-	}
-	theirs.Restore = milliseconds(began)
 	if err := g.Human(ctx, "delvm bench"); err != nil {
 		return err
 	}
@@ -145,14 +149,13 @@ func turn(ctx context.Context, g *burdened.Guest, memory int, keep func(Sample) 
 	if err != nil {
 		return err
 	}
-	began = time.Now()
-	if _, err := g.A.CLI(ctx, "snapshot", "restore", lab.GuestName, "first", "--discard-current"); err != nil {
+	err = goBack(ctx, g, &first, func() error {
+		_, err := g.A.CLI(ctx, "snapshot", "restore", lab.GuestName, "first", "--discard-current")
+		return err
+	})
+	if err != nil {
 		return err
 	}
-	if _, err := g.WaitAnswer(ctx, patience); err != nil {
-		return err
-	}
-	first.Restore = milliseconds(began)
 	for _, name := range []string{"first", "second"} {
 		if _, err := g.A.CLI(ctx, "snapshot", "rm", lab.GuestName, name); err != nil {
 			return err
@@ -160,6 +163,18 @@ func turn(ctx context.Context, g *burdened.Guest, memory int, keep func(Sample) 
 	}
 	second.Way = again
 	return errors.Join(keep(first), keep(second), keep(theirs))
+}
+
+// goBack notes how long after a command the guest says its first word, and has answered a question
+// that is asked then.
+func goBack(ctx context.Context, g *burdened.Guest, s *Sample, command func() error) error {
+	began := time.Now()
+	word, err := g.FirstWord(ctx, g.A, patience, command)
+	if err == nil {
+		_, err = g.WaitAnswer(ctx, patience)
+	}
+	s.Word, s.Restore = float64(word.Sub(began).Microseconds())/1000, milliseconds(began)
+	return err
 }
 
 func ours(ctx context.Context, g *burdened.Guest, name string) (Sample, error) {

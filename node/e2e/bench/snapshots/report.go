@@ -16,7 +16,8 @@ type Sample struct {
 	Total   float64   `json:"total"`   // from the command to its end
 	Pause   float64   `json:"pause"`   // in which the guest stood still
 	Bytes   int64     `json:"bytes"`   // that were added to the disk
-	Restore float64   `json:"restore"` // from the command to the guest's first answer; 0: not done
+	Word    float64   `json:"word"`    // from the command to go back to the guest's first word; 0: not done
+	Restore float64   `json:"restore"` // the same to its first answer
 }
 
 // Ways to keep a guest.
@@ -34,10 +35,11 @@ A running guest is kept with its memory, half of which has data, and goes back: 
 "virsh save" keeps no disks, and the guest stands still until it is restored.
 "5 % changed": the guest has written to a twentieth of its memory, 256 KiB here and there, as programs and a cache of files do. Single pages all over the
 memory add more, for each takes the 64 KiB around it.
+The guest sends 100 datagrams a second: its *first word* is the first of them after the command to go back. Then it is asked by HTTP, and *answers*.
 All on one machine with two processors, Linux guests (TCG, one CPU). Command: ` + "`make bench-snapshot`" + `. Medians (longest), in ms.
 
-| memory | way | n | stands still | of savevm's | total | of a first one | MB added | goes back in | of loadvm's |
-|---|---|---|---|---|---|---|---|---|---|
+| memory | way | n | stands still | of savevm's | total | of a first one | MB added | first word | of loadvm's | answers | of loadvm's |
+|---|---|---|---|---|---|---|---|---|---|---|---|
 `
 
 // report is the page with everything that the samples say.
@@ -61,14 +63,15 @@ func report(all []Sample) string {
 			ratio := func(value func(Sample) float64, other string) string {
 				return fmt.Sprintf("%.2f", samples.Median(pick(way, value))/samples.Median(pick(other, value)))
 			}
-			first, goes, of := "-", "-", "-"
+			first, goes := "-", "- | - | - | -"
 			if way == again {
 				first = ratio(total, byUs)
 			} else {
-				goes, of = cell(back), ratio(back, bySavevm)
+				word := func(s Sample) float64 { return s.Word }
+				goes = strings.Join([]string{cell(word), ratio(word, bySavevm), cell(back), ratio(back, bySavevm)}, " | ")
 			}
-			fmt.Fprintf(&page, "| %d MiB | %s | %d | %s | %s | %s | %s | %.1f | %s | %s |\n", memory, way, n, cell(pause), ratio(pause, bySavevm), cell(total), first,
-				samples.Median(pick(way, func(s Sample) float64 { return float64(s.Bytes) / 1e6 })), goes, of)
+			fmt.Fprintf(&page, "| %d MiB | %s | %d | %s | %s | %s | %s | %.1f | %s |\n", memory, way, n, cell(pause), ratio(pause, bySavevm), cell(total), first,
+				samples.Median(pick(way, func(s Sample) float64 { return float64(s.Bytes) / 1e6 })), goes)
 		}
 	}
 	return page.String()

@@ -1,0 +1,47 @@
+package lab
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// RecordAddr is where a guest sends its records.
+func RecordAddr() string { return fmt.Sprintf("%s:%d", SwitchAddr, recordPort) }
+
+// FirstWord calls do, in which the guest on a host falls silent and comes back, and says when its
+// first record was heard then: the one after the longest silence.
+func (l *Lab) FirstWord(ctx context.Context, h *Host, bound time.Duration, do func() error) (first time.Time, err error) {
+	fd, err := l.sniff("p" + h.Name)
+	if err != nil {
+		return first, err
+	}
+	defer unix.Close(fd)
+	ctx, cancel := context.WithTimeout(ctx, bound)
+	defer cancel()
+	last, longest, packet := time.Now(), time.Duration(0), make([]byte, 4096)
+	done := make(chan error, 1)
+	go func() { done <- do() }()
+	for ctx.Err() == nil {
+		n, _, err := unix.Recvfrom(fd, packet, 0)
+		if err != nil || recordOf(packet[:n]) == nil {
+			continue
+		}
+		now := time.Now()
+		if now.Sub(last) > longest {
+			first, longest = now, now.Sub(last)
+		}
+		last = now
+		select {
+		case err := <-done:
+			return first, err
+		default:
+		}
+	}
+	if err := <-done; err != nil {
+		return first, err
+	}
+	return first, fmt.Errorf("the guest on host %s says nothing: %w", h.Name, ctx.Err())
+}
