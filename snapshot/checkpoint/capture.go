@@ -47,7 +47,7 @@ func (p *Protector) checkpoints(ctx context.Context, interval func() time.Durati
 	var before, skipping time.Time
 	for {
 		began := time.Now()
-		p.rhythm.yields = p.config.Turns.yields(p.rhythm.heavy(), !p.waits.IsZero(), began) && p.pace().Interval == 0
+		p.rhythm.yields = p.config.Turns.yields(&p.rhythm, !p.waits.IsZero(), began) && p.pace().Interval == 0
 		p.waits = time.Time{}
 		report, err := take(ctx)
 		passing := errors.Is(err, replicator.ErrNotInSync) || errors.Is(err, errPauseEnded) || errors.Is(err, ErrNotYet)

@@ -16,7 +16,12 @@ const turnPatience = 200 * time.Millisecond
 // concurrent use; a nil *Turns is no limit.
 type Turns struct {
 	taken chan struct{}
-	light atomic.Pointer[time.Time] // when output waited last for a checkpoint with little in it
+	light atomic.Pointer[waited] // the last checkpoint with little in it that output waited for
+}
+
+type waited struct {
+	by *rhythm
+	at time.Time
 }
 
 // NewTurns returns turns that nobody has.
@@ -44,13 +49,13 @@ const lightFor = time.Second
 
 // yields says whether a guest is to give way: it is heavy, and others that are not have output
 // that waits. awaited says that its own does.
-func (t *Turns) yields(heavy, awaited bool, now time.Time) bool {
+func (t *Turns) yields(guest *rhythm, awaited bool, now time.Time) bool {
 	if t == nil {
 		return false
 	}
-	if !heavy && awaited {
-		t.light.Store(&now)
+	if !guest.heavy() && awaited {
+		t.light.Store(&waited{guest, now})
 	}
 	last := t.light.Load()
-	return heavy && last != nil && now.Sub(*last) < lightFor
+	return guest.heavy() && last != nil && last.by != guest && now.Sub(last.at) < lightFor
 }
