@@ -232,8 +232,11 @@ func (p *pruner) copy(ctx context.Context, packer *packer, pack int) (whole bool
 				whole = false
 				continue
 			}
+			if kind >>= 1; kind == ofStream && len(f.blocks) == 1 {
+				kind = ofScattered
+			}
 			if err = failed; err == nil {
-				err = packer.add(b.hash, data, int(kind>>1))
+				err = packer.add(b.hash, data, int(kind))
 			}
 		}
 	})
