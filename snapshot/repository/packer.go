@@ -115,7 +115,7 @@ func (p *packer) settle() error {
 	p.pack = p.box.close(p.pack, content, int64(at))
 	f.stored = len(p.pack) - at
 	p.next.directory = appendFrame(p.next.directory, f)
-	if len(p.pack) < p.r.pack {
+	if len(p.pack)+len(p.next.directory) < p.r.pack {
 		return nil
 	}
 	return p.send()
