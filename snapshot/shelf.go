@@ -150,9 +150,17 @@ func extent(source repository.Source) (bytes int64, err error) {
 
 // putContent writes all of a snapshot, and says how much that is.
 func (s *Shelf) putContent(ctx context.Context, w *repository.Writer, t Taking, earlier string) (bytes int64, err error) {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
 	booted := make(chan error, 1)
-	go func() { booted <- putFiles(ctx, w, t.Boot) }() // the rest waits for QEMU at times
-	defer func() { err = cmp.Or(err, <-booted) }()
+	go func() { // the rest waits for QEMU at times
+		err := putFiles(ctx, w, t.Boot)
+		if err != nil {
+			fail(err)
+		}
+		booted <- err
+	}()
+	defer func() { err = cmp.Or(<-booted, err) }()
 	if t.Memory != nil {
 		if err := w.Blob(devicePart, t.Devices); err != nil {
 			return bytes, err
