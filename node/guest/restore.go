@@ -146,7 +146,7 @@ func sweep(g *Guest) {
 	now := g.Now()
 	to, protected := now.Restoring(), now.Record.Spec.Protection.Level != vm.ProtectNone
 	if to != nil && to.Memory && !protected && reflect.DeepEqual(to.Spec.NICs, now.Record.Spec.NICs) {
-		g.left = time.Now()
+		g.left, g.taps = time.Now(), to.Spec.NICs
 		g.host.Runner.Forget(g.Guest)
 		if err := remove(g.Layout.GuardConfig()); err != nil { // or it would be looked for a guard
 			g.Log.Warn("cannot remove what the guard of the ended guest was told", "error", err)
@@ -234,7 +234,7 @@ func (g Restoring) resume(ctx context.Context, from records.Restore) (*state.Mac
 				g.WritePlace(func(p *records.Place) { p.Restore, p.Resuming = nil, was }),
 			)
 		},
-	}, vm.Options{Replica: now.Place.Replica, SameTaps: had})
+	}, vm.Options{Replica: now.Place.Replica, SameTaps: had && reflect.DeepEqual(g.taps, g.Spec().NICs)})
 	if err = errors.Join(err, file.Close()); err != nil {
 		return nil, errors.Join(err, remove(ram))
 	}
