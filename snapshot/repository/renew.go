@@ -34,25 +34,11 @@ func (s *Stream) renew(to Renewed, from, end int64, buf []byte) error {
 		return err
 	}
 	block := int64(s.tree.block)
-	for ; from < end; from += block {
-		index := from / block
-		length := s.tree.length(index)
-		name, err := s.tree.name(s.ctx, 0, index)
-		if err != nil {
-			return err
-		}
-		has := hashOf(buf[:length]) == name
-		buf = buf[length:]
-		switch {
-		case has:
-			continue
-		case name == hole:
-			err = to.Punch(from, int64(length))
-		default:
-			var data []byte
-			if data, err = s.tree.r.block(s.ctx, name, length); err == nil {
-				_, err = to.WriteAt(data, from)
-			}
+	for at := from; at < end; at += block {
+		has := buf[at-from : min(at+block, end)-from]
+		name, err := s.tree.name(s.ctx, 0, at/block)
+		if err == nil && hashOf(has) != name {
+			err = s.write(to, at, at+int64(len(has)), has)
 		}
 		if err != nil {
 			return err
