@@ -28,7 +28,7 @@ func TestInspectRefusesPacked(t *testing.T) {
 		"tar archive":       "tar cf disk.ova disk.raw",
 		"VHD of fixed size": "qemu-img convert -f raw -O vpc -o subformat=fixed disk.raw disk.vhd",
 		"it is text":        "printf 'version 1\\noid sha256:4d7a\\nsize 1073741824\\n' >disk.lfs",
-		"it is encrypted":   "qemu-img create -q -f qcow2 --object secret,id=s,data=a -o encrypt.format=luks,encrypt.key-secret=s disk.qcow2 1M",
+		"it is encrypted":   "qemu-img create -q -f qcow2 --object secret,id=s,data=a -o encrypt.format=aes,encrypt.key-secret=s disk.qcow2 1M",
 		"web page":          "printf '\n<!DOCTYPE HTML><title>404</title>' >disk.html",
 	} {
 		before, err := filepath.Glob("disk.*")
