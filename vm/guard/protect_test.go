@@ -64,11 +64,25 @@ func TestProtectionAndFootprint(t *testing.T) {
 
 // What only the start of a program needed is given back, and the program works on.
 func TestSlim(t *testing.T) {
+	// With a page that is needed the kernel may bring megabytes back. So the program is there
+	// several times, of which one is needed.
+	exe, err := os.Open("/proc/self/exe")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer exe.Close()
+	for range 8 {
+		again, err := unix.Mmap(int(exe.Fd()), 0, 4<<20, unix.PROT_READ, unix.MAP_PRIVATE|unix.MAP_POPULATE)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = unix.Munmap(again) })
+	}
 	before := resident(t, os.Getpid(), "RssFile")
 	if err := slim(); err != nil {
 		t.Fatal(err)
 	}
-	if after := resident(t, os.Getpid(), "RssFile"); after > before*3/4 {
+	if after := resident(t, os.Getpid(), "RssFile"); after > before/2 {
 		t.Errorf("%d kB of the program are in memory, %d were before", after, before)
 	}
 }
