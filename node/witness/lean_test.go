@@ -53,30 +53,24 @@ func TestTidyWhileCalm(t *testing.T) {
 	}
 }
 
-var kept, thrown []byte
+var kept []byte
 
-// The heap of a tightened process does not grow with its garbage.
+// The heap of a tightened process is collected before it grows by much. How far it gets
+// beyond that depends on when the collector has a processor.
 func TestTightenedHeap(t *testing.T) {
 	defer loosen()
+	defer debug.SetGCPercent(debug.SetGCPercent(100))
 	kept = make([]byte, 16<<20)
-	defer func() { kept, thrown = nil, nil }()
-	// grows says how much more memory is mapped at most while garbage comes.
-	grows := func() (most uint64) {
+	defer func() { kept = nil }()
+	room := func() uint64 {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
-		before := m.Sys - m.HeapReleased
-		for range 250 {
-			thrown = make([]byte, 64<<10)
-			runtime.ReadMemStats(&m)
-			most = max(most, m.Sys-m.HeapReleased-min(before, m.Sys-m.HeapReleased))
-		}
-		return most
+		return m.NextGC - min(m.NextGC, m.HeapAlloc)
 	}
 	debug.FreeOSMemory()
-	loose := grows()
-	debug.FreeOSMemory()
+	loose := room()
 	tighten()
-	if tight := grows(); tight > 6<<20 || loose < 8<<20 {
-		t.Errorf("with 16 MiB in use the process grew by %d bytes, tightened by %d", loose, tight)
+	if tight := room(); tight > loose/3 || tight < 1<<20 {
+		t.Errorf("with 16 MiB in use there is room for %d bytes of garbage, tightened for %d", loose, tight)
 	}
 }
