@@ -77,6 +77,18 @@ func (s *site) process(uuid string) string {
 	return fmt.Sprintf("process %d of tick %s", pid, strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))[startTime])
 }
 
+// idle waits until systemd has done what it was asked: `systemctl isolate` waits for the
+// start of its target alone, not for the units that it stops.
+func (s *site) idle() {
+	s.t.Helper()
+	s.must(lab.Eventually(s.t.Context(), soon, func() error {
+		if jobs := s.inside("systemctl list-jobs --no-legend"); strings.TrimSpace(jobs) != "" {
+			return errors.New("systemd is at work: " + jobs)
+		}
+		return nil
+	}))
+}
+
 // spared says what became of a protected guest if it did not live through something.
 func (s *site) spared(guest string, act func(unit string)) string {
 	s.t.Helper()
@@ -86,16 +98,17 @@ func (s *site) spared(guest string, act func(unit string)) string {
 	s.must(err)
 	before := s.process(v.UUID)
 	act("vmctl-guest-" + v.UUID[:8])
+	s.idle()
 	after := s.process(v.UUID)
 	s.t.Logf("%s: before %s, after %s", guest, before, after)
 	if after == before {
 		return s.within(soon, s.runs(s.A, guest))
 	}
-	_ = s.within(soon, func() string { // the agent sees it a moment later
-		if v, err = s.A.API().VM(s.t.Context(), guest); err != nil || v.State == "running" {
-			return "it is still said to run"
+	_ = lab.Eventually(s.t.Context(), soon, func() error { // the agent sees the end a moment later, and then why
+		if v, err = s.A.API().VM(s.t.Context(), guest); err == nil && (v.State == "running" || v.Reason == "") {
+			return errors.New("its end is not told")
 		}
-		return ""
+		return err
 	})
 	return fmt.Sprintf("before %s, after %s; %s is %s: %s", before, after, guest, v.State, v.Reason)
 }
