@@ -17,13 +17,14 @@ import (
 const soon = 40 * time.Second
 
 // within says what is wrong as long as test does, for a bounded time. What the released
-// version does wrong lasts: some seconds are enough to see it.
+// version is known to do wrong lasts: some seconds are enough to see it. Anything else may
+// be a step on its way there, and has all the time.
 func (s *site) within(bound time.Duration, test func() string) (wrong string) {
-	if s.Binary == released {
-		bound /= 6
-	}
+	began := time.Now()
 	_ = lab.Eventually(s.t.Context(), bound, func() error {
-		if wrong = test(); wrong != "" {
+		wrong = test()
+		seen := s.Binary == released && strings.Contains(wrong, s.shows) && time.Since(began) >= bound/6
+		if wrong != "" && !seen {
 			return fmt.Errorf("%s", wrong)
 		}
 		return nil

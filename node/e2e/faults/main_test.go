@@ -59,6 +59,7 @@ type fault struct {
 type site struct {
 	*lab.Lab
 	t       *testing.T      // of the fault that is tried
+	shows   string          // of that fault
 	dir     string          // for files
 	debian  *container.Host // a, if it has systemd and vmctl's package
 	upgrade string          // the package that it gets next
@@ -88,7 +89,7 @@ func try(t *testing.T, prepare func(*site), faults []fault) {
 			prepare(s)
 			for _, f := range faults {
 				t.Run(f.what, func(t *testing.T) {
-					s.t = t
+					s.t, s.shows = t, f.shows
 					switch seen := f.try(s); {
 					case program == today && seen != "":
 						t.Error(seen)

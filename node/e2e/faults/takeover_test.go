@@ -19,7 +19,11 @@ func TestTakeovers(t *testing.T) {
 			s.must(s.A.PowerCut(s.t.Context()))
 			time.Sleep(5 * time.Second) // b has tried
 			s.ip(s.B, "link add till0 type bridge")
-			if wrong := s.within(soon, s.runs(s.B, "till")); wrong != "" {
+			patience := soon
+			if s.Binary == released { // it has given up
+				patience /= 6
+			}
+			if wrong := s.within(patience, s.runs(s.B, "till")); wrong != "" {
 				s.vmctl(s.B, "vm", "start", "till") // as its user would
 			}
 			wrong := hides("guest-started", "events", "--vm", "till")(s)
