@@ -70,6 +70,19 @@ func TestKeyFileThatIsNotThere(t *testing.T) {
 	}
 }
 
+// TestInit adds a place, and stores its key where the user says.
+func TestInit(t *testing.T) {
+	a := startAgent(t, api.BackupPlace{Name: "nas", New: true, Key: "ABCD-EFGH"})
+	file := filepath.Join(t.TempDir(), "key")
+	code, stdout, stderr := run("", "backup", "init", "nas", "dir:/mnt/nas", "--key-file", file)
+	if code != 0 || !strings.Contains(stdout, "ABCD-EFGH") || !strings.Contains(a.body, `"dir:/mnt/nas"`) {
+		t.Errorf("exit code %d, %s%s; sent was %s", code, stdout, stderr, a.body)
+	}
+	if key, err := os.ReadFile(file); string(key) != "ABCD-EFGH\n" {
+		t.Errorf("stored is %q, %v", key, err)
+	}
+}
+
 // TestReadOnlyPlace is not called ready.
 func TestReadOnlyPlace(t *testing.T) {
 	startAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Sealed: true, ReadOnly: true, Backups: 3}})

@@ -17,16 +17,9 @@ import (
 
 // Command is the group of verbs.
 func Command() *cli.Command {
-	group := talk.Group("backup", "keep guests in other places, and bring them back",
-		backupPlaceCommand(), backupRunCommand(), backupListCommand(), backupRestoreCommand(),
-		backupRemoveCommand(), backupTestCommand(), backupCheckCommand(), backupPruneCommand())
-	group.Action = func(c *cli.Context) error {
-		if c.Args().First() == "init" { // the word of other backup programs
-			return talk.Wrong(c, "unknown command \"init\"; did you mean `vmctl backup place add`?")
-		}
-		return talk.Unknown(c)
-	}
-	return group
+	return talk.Group("backup", "keep guests in other places, and bring them back",
+		addCommand("init", "begin: the same as 'vmctl backup place add'"), backupPlaceCommand(), backupRunCommand(), backupListCommand(),
+		backupRestoreCommand(), backupRemoveCommand(), backupTestCommand(), backupCheckCommand(), backupPruneCommand())
 }
 
 func backups(c *cli.Context) api.BackupClient { return api.BackupClient{Client: talk.Client(c)} }

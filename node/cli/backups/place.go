@@ -19,8 +19,18 @@ import (
 )
 
 func backupPlaceCommand() *cli.Command {
-	return talk.Group("place", "where backups are kept: directories and buckets", &cli.Command{
-		Name: "add", Usage: "use a directory or a bucket for backups", ArgsUsage: "NAME dir:PATH|s3:URL",
+	return talk.Group("place", "where backups are kept: directories and buckets", addCommand("add", "use a directory or a bucket for backups"), &cli.Command{
+		Name: "ls", Usage: "list places, and whether they can be used", Action: placeList,
+	}, &cli.Command{
+		Name: "rm", Usage: "do not use a place any more; the backups there stay", ArgsUsage: "NAME", Action: placeRemove,
+		Description: "To use it again its key is needed.",
+	})
+}
+
+// addCommand has two names: other backup programs call it init.
+func addCommand(name, usage string) *cli.Command {
+	return &cli.Command{
+		Name: name, Usage: usage, ArgsUsage: "NAME dir:PATH|s3:URL",
 		Description: "A place that is new is made ready, and sealed by a key: without it nobody can read the backups there, you neither.\n" +
 			"It is shown once. Keep it where you find it when both hosts are lost.\n" +
 			"A place that has backups is opened by its key, also by hosts that have never seen it. Both nodes know it then.\n\n" +
@@ -34,12 +44,7 @@ func backupPlaceCommand() *cli.Command {
 			&cli.StringFlag{Name: "limit", Usage: "backups take no more than this `SIZE` there, such as 500G; default: what is free"},
 		},
 		Action: placeAdd,
-	}, &cli.Command{
-		Name: "ls", Usage: "list places, and whether they can be used", Action: placeList,
-	}, &cli.Command{
-		Name: "rm", Usage: "do not use a place any more; the backups there stay", ArgsUsage: "NAME", Action: placeRemove,
-		Description: "To use it again its key is needed.",
-	})
+	}
 }
 
 func placeAdd(c *cli.Context) error {
