@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -73,19 +74,27 @@ func (b *Backups) watch(now time.Time) error {
 				text = append(text, fmt.Sprintf("the newest in %s is of %s", p.Name, r.Last.Local().Format(time.DateTime)))
 			}
 		}
-		tried := lastTried(rows, g.ID)
-		bad := tried != nil && tried.Failed != "" && g.IsMine() && speaks(g, login) // else it could not have shown more
+		tried := failedTrial(rows, g.ID)
+		bad := tried != nil && g.IsMine() && (isDamaged(tried) || speaks(g, login)) // else it could not have shown more
 		b.Alarms.Set(alarmBad, g.Name(), bad, badText(g.Name(), tried))
 		b.Alarms.Set(alarmLate, g.Name(), len(text) > 0, "the last backups of "+g.Name()+" were missed: "+strings.Join(text, ", "))
 	}
 	return nil
 }
 
-// lastTried is the last test of a backup of a guest; nil: there was none.
-func lastTried(rows []records.BackupGuest, vm string) (last *records.BackupTrial) {
+// failedTrial is the last test of a guest's backups that has failed and still counts; nil: there is none.
+// A newer backup that works in another place makes up for one that does not start, and not for damage.
+func failedTrial(rows []records.BackupGuest, vm string) (last *records.BackupTrial) {
 	for _, r := range rows {
-		if r.VM == vm && r.Tried != nil && (last == nil || r.Tried.Time.After(last.Time)) {
-			last = r.Tried
+		t := r.Tried
+		if r.VM != vm || t == nil || t.Failed == "" || last != nil && last.Time.After(t.Time) {
+			continue
+		}
+		better := func(o records.BackupGuest) bool {
+			return o.VM == vm && o.Tried != nil && o.Tried.Failed == "" && cmp.Or(o.Tried.Made.Compare(t.Made), o.Tried.Time.Compare(t.Time)) > 0
+		}
+		if isDamaged(t) || !slices.ContainsFunc(rows, better) {
+			last = t
 		}
 	}
 	return last
@@ -95,7 +104,7 @@ func badText(name string, t *records.BackupTrial) string {
 	if t == nil {
 		return ""
 	}
-	return fmt.Sprintf("the backup of %s of %s was tried and does not work: %s", name, t.Made.Local().Format(time.DateTime), t.Failed)
+	return fmt.Sprintf("the backup of %s of %s in %s was tried and does not work: %s", name, t.Made.Local().Format(time.DateTime), t.Place, t.Failed)
 }
 
 func placesText(places []records.BackupPlace, why map[string]string) string {

@@ -59,4 +59,10 @@ func TestAlarms(t *testing.T) {
 	watch("the backup does not start", 13*time.Hour, "web/backup-does-not-start")
 	b.must(b.Book.tried(records.BackupTrial{VM: g.ID, Place: "usb", Time: began.Add(time.Hour)}))
 	watch("a later one does", 13*time.Hour)
+	b.must(b.Book.tried(records.BackupTrial{VM: g.ID, Place: "nas", Time: began, Failed: damagedThere + "nas"}))
+	watch("it is damaged in the first place", 13*time.Hour, "web/backup-does-not-start")
+	b.must(b.Book.tried(records.BackupTrial{VM: g.ID, Place: "nas", Made: began, Time: began}))
+	watch("it is whole there", 13*time.Hour)
+	b.must(b.Book.tried(records.BackupTrial{VM: g.ID, Place: "usb", Made: began.Add(-time.Hour), Time: began.Add(time.Hour), Failed: "it is silent"}))
+	watch("an older one does not start", 13*time.Hour)
 }

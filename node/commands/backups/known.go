@@ -21,7 +21,7 @@ func (b *Backups) Known(vm string) *api.GuestBackup {
 			age := time.Since(r.Last).Seconds()
 			view.Place, view.Time, view.AgeSeconds = r.Place, &api.Time{Time: r.Last}, &age
 		}
-		if t := r.Tried; t != nil && (view.Tried == nil || t.Made.After(view.Tried.Made.Time)) {
+		if t := r.Tried; t != nil && (view.Tried == nil || t.Made.After(view.Tried.Made.Time) || t.Made.Equal(view.Tried.Made.Time) && t.Time.After(view.Tried.Time.Time)) {
 			view.Tried = &api.BackupTrial{ID: t.ID, Place: r.Place, Made: api.Time{Time: t.Made}, Time: api.Time{Time: t.Time}, Seconds: t.Took.Seconds(), Failed: t.Failed}
 		}
 	}

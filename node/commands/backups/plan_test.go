@@ -340,16 +340,16 @@ func TestFullPlaceMakesRoom(t *testing.T) {
 	b.has("small", third, noise(3, 20<<20))
 }
 
-// TestUntried: once a week, whatever number of places a guest has.
+// TestUntried: once a week in each place that has a backup.
 func TestUntried(t *testing.T) {
 	rows := []records.BackupGuest{
 		{VM: "new", Place: "a", Last: at(1, 0)}, {VM: "new", Place: "b", Last: at(1, 0)}, {VM: "none", Place: "a"},
 		{VM: "tried", Place: "a", Last: at(9, 0)}, {VM: "tried", Place: "b", Last: at(1, 0), Tried: &records.BackupTrial{Time: at(2, 0)}},
 	}
-	for day, want := range map[int]string{3: "new", 8: "new", 9: "new tried"} {
+	for day, want := range map[int]string{3: "new/a new/b tried/a", 8: "new/a new/b tried/a", 9: "new/a new/b tried/a tried/b"} {
 		var got []string
 		for _, r := range untried(rows, at(day, 0)) {
-			got = append(got, r.VM)
+			got = append(got, r.VM+"/"+r.Place)
 		}
 		if strings.Join(got, " ") != want {
 			t.Errorf("on day %d: %q, not %q", day, got, want)

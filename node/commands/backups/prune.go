@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"vmctl/node/api"
@@ -105,7 +104,7 @@ func judged(b *Backups, place string) ([]records.BackupGuest, error) {
 		return nil, err
 	}
 	known = slices.DeleteFunc(known, func(r records.BackupGuest) bool {
-		return r.Place != place && r.Tried != nil && strings.HasPrefix(r.Tried.Failed, damagedThere)
+		return r.Place != place && r.Tried != nil && isDamaged(r.Tried)
 	})
 	err = b.Book.list(records.BackupDamageKey(place), func(r records.Backup) {
 		for _, id := range r.Damage.IDs {

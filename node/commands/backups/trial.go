@@ -85,6 +85,8 @@ func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestO
 // damagedThere begins the reason of a test that says nothing of the same backup in other places.
 const damagedThere = "it is damaged in place "
 
+func isDamaged(t *records.BackupTrial) bool { return strings.HasPrefix(t.Failed, damagedThere) }
+
 // readThere reads all of a backup in its place: what this host has of it proves nothing. failed says
 // why it is not whole; an error, why that is not known.
 func readThere(ctx context.Context, b *Backups, found there, tell func(read int64)) (failed string, err error) {
@@ -242,14 +244,14 @@ func (b *Backups) sweep(ctx context.Context) {
 }
 
 const (
-	// trialEvery is the time between two tests of a guest's backups.
+	// trialEvery is the time between two tests of a guest's backups in a place.
 	trialEvery = 7 * 24 * time.Hour
 	// trialLook is how often it is looked for one that is due.
 	trialLook = 30 * time.Minute
 )
 
-// keepTrying tests the newest backup of each guest of this node once a week, where there is room,
-// until ctx ends.
+// keepTrying tests the newest backup that each place has of each guest of this node once a week, where
+// there is room, until ctx ends.
 func (b *Backups) keepTrying(ctx context.Context) {
 	task.Every(ctx, trialLook, func() { tryNext(ctx, b, time.Now()) })
 }
@@ -266,25 +268,18 @@ func tryNext(ctx context.Context, b *Backups, now time.Time) {
 		if g == nil || !g.IsMine() || !speaks(g, login) { // nor would the backup say that it is up
 			continue
 		}
-		_, err := b.TestBackup(ctx, r.VM, api.BackupTestOptions{}, func(api.BackupWork) {})
+		_, err := b.TestBackup(ctx, r.VM, api.BackupTestOptions{Place: r.Place}, func(api.BackupWork) {})
 		if err == nil || ctx.Err() != nil {
 			return // one at a time
 		}
-		b.Commands.Log.Info("a backup is not tested for now", "vm", g.Name(), "reason", err)
+		b.Commands.Log.Info("a backup is not tested for now", "vm", g.Name(), "place", r.Place, "reason", err)
 	}
 }
 
-// untried are the guests that have backups, and of which none was tested for a week.
+// untried are the guests and places that have backups, of which none was tested for a week.
 func untried(rows []records.BackupGuest, now time.Time) (list []records.BackupGuest) {
-	tried := map[string]time.Time{}
 	for _, r := range rows {
-		if r.Tried != nil && r.Tried.Time.After(tried[r.VM]) {
-			tried[r.VM] = r.Tried.Time
-		}
-	}
-	for _, r := range rows {
-		if !r.Last.IsZero() && (now.Sub(tried[r.VM]) >= trialEvery || isAhead(tried[r.VM], now)) {
-			tried[r.VM] = now // once, whatever number of places it has
+		if !r.Last.IsZero() && (r.Tried == nil || now.Sub(r.Tried.Time) >= trialEvery || isAhead(r.Tried.Time, now)) {
 			list = append(list, r)
 		}
 	}
