@@ -56,6 +56,7 @@ func vmCreate(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	v.Warnings = append(v.Warnings, unknownApart(c.Context, agent, v)...)
 	talk.Warn(c, v)
 	if c.Bool("start") {
 		made := v
@@ -199,6 +200,9 @@ Examples:
 			v, err := agent.Change(c.Context, args[0], change)
 			if err != nil {
 				return err
+			}
+			if c.IsSet("apart-from") {
+				v.Warnings = append(v.Warnings, unknownApart(c.Context, agent, v)...)
 			}
 			talk.Warn(c, v)
 			return talk.Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s changed\n", v.Name) })
