@@ -84,6 +84,14 @@ func TestWarnedOnce(t *testing.T) {
 	}
 }
 
+// TestNoSlowdownIsTheDefault: a limit that was set can be taken back.
+func TestNoSlowdownIsTheDefault(t *testing.T) {
+	a := startAgent(t, exampleVM)
+	if code, _, stderr := run("", "vm", "set", "web", "--max-slowdown", "0"); code != 0 || !strings.Contains(a.body, "max_slowdown: 0") {
+		t.Errorf("exit code %d, %s; sent was %s", code, stderr, a.body)
+	}
+}
+
 // TestShownIsCreated: what show prints of a spec, create reads.
 func TestShownIsCreated(t *testing.T) {
 	off := false
