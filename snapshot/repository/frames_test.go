@@ -2,6 +2,7 @@ package repository
 
 import (
 	"context"
+	"encoding/binary"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -27,9 +28,7 @@ func (m *metered) Get(ctx context.Context, name string, off, length int64) ([]by
 func TestScattered(t *testing.T) {
 	r, directory := newRepository(t, Options{})
 	memory := noise(3, 8<<20)
-	w := got(r.Begin(t.Context(), nil))(t)
-	must(t, w.Scattered(t.Context(), "disk", int64(len(memory)), BytesSource(memory), nil))
-	s := got(w.Commit(t.Context(), Description{Guest: "web", Time: time.Now()}))(t)
+	s := keepScattered(t, r, memory)
 	place := &metered{Place: directory}
 	r.place = place
 	stream, part := got(r.OpenStream(t.Context(), s.ID, "disk"))(t), make([]byte, 4*blockSize)
@@ -44,5 +43,56 @@ func TestScattered(t *testing.T) {
 	}
 	if n := place.gets.Load(); n > 64 {
 		t.Errorf("128 blocks were read in %d steps", n)
+	}
+}
+
+func keepScattered(t *testing.T, r *Repository, memory []byte) Snapshot {
+	t.Helper()
+	w := got(r.Begin(t.Context(), nil))(t)
+	must(t, w.Scattered(t.Context(), "disk", int64(len(memory)), BytesSource(memory), nil))
+	return got(w.Commit(t.Context(), Description{Guest: "web", Time: time.Now()}))(t)
+}
+
+// TestScatteredAfterPrune: blocks stay cheap to read when their pack is made anew.
+func TestScatteredAfterPrune(t *testing.T) {
+	r, directory := newRepository(t, Options{})
+	memory := noise(3, 8<<20)
+	first, second := keepScattered(t, r, memory), keepScattered(t, r, memory[:2<<20])
+	must(t, r.Remove(t.Context(), first.ID))
+	if done := got(r.Prune(t.Context()))(t); done.Freed < 5<<20 {
+		t.Fatalf("no pack was made anew: %+v", done)
+	}
+	place := &metered{Place: directory}
+	r = got(Open(t.Context(), place, Options{}))(t) // which remembers no block
+	part := make([]byte, blockSize)
+	got(got(r.OpenStream(t.Context(), second.ID, "disk"))(t).ReadAt(part, 1<<20))(t)
+	same(t, "a block", part, memory[1<<20:][:len(part)])
+	if n := place.bytes.Load(); n > 2*blockSize {
+		t.Errorf("%d bytes were read for %d", n, len(part))
+	}
+}
+
+// TestPackOfNearlyNothing: where blocks compress to less than their names, the directory is what fills a pack.
+func TestPackOfNearlyNothing(t *testing.T) {
+	const blocks = 512
+	r, directory := newRepository(t, Options{})
+	r.pack = 8 << 10
+	memory := make([]byte, blocks*blockSize)
+	for i := range blocks {
+		binary.BigEndian.PutUint16(memory[i*blockSize:], uint16(i+1))
+	}
+	keepScattered(t, r, memory)
+	full, larger := 0, 0
+	must(t, directory.List(t.Context(), packsDir, func(_ string, size int64) error {
+		switch {
+		case size > int64(r.pack)*9/8:
+			larger++
+		case size >= int64(r.pack):
+			full++
+		}
+		return nil
+	}))
+	if full < 2 || larger > 1 { // that one has the list of all blocks
+		t.Errorf("%d packs are full, and %d larger", full, larger)
 	}
 }

@@ -14,10 +14,9 @@ import (
 
 // Pruned is what a Prune has done.
 type Pruned struct {
-	Packs     int   // that were removed
-	Freed     int64 // bytes, less those that were written
-	Rewritten int64 // bytes of packs of which a part was needed
-	Waiting   int64 // bytes that go with a later Prune: a writer is at work
+	Packs   int   // that were removed
+	Freed   int64 // bytes, less those that were written
+	Waiting int64 // bytes that go with a later Prune: a writer is at work
 }
 
 // A pack is rewritten when this share of it is not needed, and small ones are put
