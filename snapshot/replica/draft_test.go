@@ -176,3 +176,18 @@ func TestDraftOnAHostThatGetsShort(t *testing.T) {
 		t.Errorf("%v is left", left)
 	}
 }
+
+// TestNumberBesideVoid: a snapshot takes its number whenever it likes. The race detector sees what is not guarded.
+func TestNumberBesideVoid(t *testing.T) {
+	cfg, src, r, _ := drafting(t, 4)
+	taken := make(chan error)
+	go func() {
+		_, err := src.sender.Number()
+		taken <- err
+	}()
+	if err := errors.Join(src.sender.Void(t.Context(), "stopped"), <-taken); err != nil {
+		t.Fatal(err)
+	}
+	n, _ := src.mustCheckpoint()
+	holds(t, cfg, src, r, n)
+}
