@@ -87,6 +87,26 @@ func TestSnapshots(t *testing.T) {
 	}
 }
 
+// TestRestoreWithOtherCards: a guest that goes back has the taps of the snapshot's cards, and no others.
+func TestRestoreWithOtherCards(t *testing.T) {
+	b := newBench(t, "--protection", "none")
+	one, atOne := b.snapshotOf(b.A, "one")
+	b.cli(b.A, "vm nic add "+lab.GuestName+" bridge=br0")
+	b.worksOn(10)
+	two, atTwo := b.snapshotOf(b.A, "two")
+	for _, step := range []struct {
+		to   api.Snapshot
+		at   uint64
+		taps int
+	}{{two, atTwo, 2}, {one, atOne, 1}, {two, atTwo, 2}} {
+		b.restored(b.A, step.to, step.at, "--discard-current")
+		taps, err := b.A.Taps(t.Context())
+		if b.must(err); len(taps) != step.taps {
+			t.Errorf("with snapshot %s the taps are %q", step.to.Name, taps)
+		}
+	}
+}
+
 // TestSnapshotsOfPausedAndStopped keeps guests that are paused and off, and only the disks of
 // one that works. What they become again, and what a clone has, is the same.
 func TestSnapshotsOfPausedAndStopped(t *testing.T) {
