@@ -61,10 +61,10 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 			&cli.StringFlag{Name: "output", Value: "table", EnvVars: []string{"VMCTL_OUTPUT"}, Usage: "print results in this `FORMAT`: table or json"},
 		},
 		Before: checkOutput,
-		Commands: []*cli.Command{
+		Commands: talk.Alike([]*cli.Command{
 			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshots.Command(), backups.Command(), exports.Export(), exports.Import(), images.Command(), migrateCommand(), haCommand(), ftCommand(),
 			eventsCommand(), statusCommand(), top.Command(), balance.Command(), console.Command(), doctorCommand(), guardCommand(), porterCommand(), exports.Sender(), watchdogCommand(),
-		},
+		}),
 		Reader:                 stdin,
 		Writer:                 stdout,
 		ErrWriter:              stderr,

@@ -124,7 +124,6 @@ func doctorCommand() *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "config", Usage: "check only this config `FILE`, not the host; default: check the host and " + defaultConfig},
 		},
-		OnUsageError: talk.UsageError,
 		Action: func(c *cli.Context) error {
 			if _, err := talk.Arguments(c); err != nil {
 				return err

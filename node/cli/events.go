@@ -24,8 +24,7 @@ func eventsCommand() *cli.Command {
 			&cli.StringFlag{Name: "nodes", Usage: "show the events of both nodes, by time, or only of the one here: `both|here`", DefaultText: "both, and here with --output json"},
 			&cli.BoolFlag{Name: "decisions", Usage: "also show each reason why a node may run a guest or not, as 'vmctl ha why' does", DisableDefaultText: true},
 		},
-		Description:  "With --output json, every line is one JSON object, and decisions are always there.\n\nExamples:\n   vmctl events --since 1h --vm web\n   vmctl events --follow --output json",
-		OnUsageError: talk.UsageError,
+		Description: "With --output json, every line is one JSON object, and decisions are always there.\n\nExamples:\n   vmctl events --since 1h --vm web\n   vmctl events --follow --output json",
 		Action: func(c *cli.Context) error {
 			if _, err := talk.Arguments(c); err != nil {
 				return err

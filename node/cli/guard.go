@@ -12,7 +12,7 @@ import (
 // people do not.
 func guardCommand() *cli.Command {
 	return &cli.Command{
-		Name: "guard", Hidden: true, HideHelpCommand: true, ArgsUsage: "CONFIG", OnUsageError: talk.UsageError,
+		Name: "guard", Hidden: true, ArgsUsage: "CONFIG",
 		Action: func(c *cli.Context) error {
 			args, err := talk.Arguments(c, "CONFIG")
 			if err != nil {

@@ -19,7 +19,6 @@ import (
 func migrateCommand() *cli.Command {
 	return &cli.Command{
 		Name: "migrate", Usage: "move a guest to the other node", ArgsUsage: "VM",
-		HideHelpCommand: true, OnUsageError: talk.UsageError,
 		Description: "The guest keeps running, with its memory, disks and network identity. If anything fails before it\n" +
 			"is the other node's, it stays where it is; Ctrl-C does the same. A guest without protection leaves\n" +
 			"nothing behind. A stopped guest is moved without being started.\n\n" +

@@ -28,7 +28,6 @@ func statusCommand() *cli.Command {
 			}
 			return talk.Show(c, status, func(w *tabwriter.Writer) { statusScreen(w, status) })
 		},
-		OnUsageError: talk.UsageError,
 	}
 }
 

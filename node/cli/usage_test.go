@@ -2,6 +2,7 @@ package cli
 
 import (
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -200,6 +201,29 @@ func words(line string) []string {
 		}
 	}
 	return list
+}
+
+// Every command refuses a flag that it does not know in the same way.
+func TestUnknownFlag(t *testing.T) {
+	t.Setenv("VMCTL_SOCKET", filepath.Join(t.TempDir(), "none"))
+	var visit func(commands []*cli.Command, path ...string)
+	visit = func(commands []*cli.Command, path ...string) {
+		for _, command := range commands {
+			words := append(slices.Clip(path), command.Name)
+			code, stdout, stderr := run("", append(slices.Clip(words), "--nosuch")...)
+			if code != 2 || stdout != "" || !strings.Contains(stderr, "unknown flag --nosuch") {
+				t.Errorf("vmctl %v --nosuch: exit code %d, out %q, err %q", words, code, stdout, stderr)
+			}
+			visit(command.Subcommands, words...)
+		}
+	}
+	visit(newApp(nil, nil, nil).Commands)
+	if code, _, stderr := run("", "export", "help", "help.vmctl"); code != 5 {
+		t.Errorf("a guest that is called help: exit code %d, %s", code, stderr)
+	}
+	if code, stdout, _ := run("", "status", "help"); code != 0 || !strings.Contains(stdout, "USAGE") {
+		t.Errorf("status help: exit code %d, %s", code, stdout)
+	}
 }
 
 // Every command that needs the agent says the same when there is none.

@@ -13,7 +13,7 @@ import (
 // it; people do not.
 func watchdogCommand() *cli.Command {
 	return &cli.Command{
-		Name: "watchdog", Hidden: true, HideHelpCommand: true, ArgsUsage: "DEVICE SOCKET", OnUsageError: talk.UsageError,
+		Name: "watchdog", Hidden: true, ArgsUsage: "DEVICE SOCKET",
 		Action: func(c *cli.Context) error {
 			args, err := talk.Arguments(c, "DEVICE", "SOCKET")
 			if err != nil {

@@ -83,7 +83,7 @@ func porterLine(c *cli.Context) porter.Command {
 // starts it; people do not.
 func porterCommand() *cli.Command {
 	return &cli.Command{
-		Name: "porter", Hidden: true, HideHelpCommand: true, OnUsageError: talk.UsageError,
+		Name: "porter", Hidden: true,
 		Action: func(c *cli.Context) error {
 			if _, err := talk.Arguments(c); err != nil {
 				return err

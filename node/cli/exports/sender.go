@@ -10,7 +10,7 @@ import (
 // Sender answers `vmctl import ssh://...` on the machine that is copied.
 func Sender() *cli.Command {
 	return &cli.Command{
-		Name: "sender", Hidden: true, HideHelpCommand: true, OnUsageError: talk.UsageError,
+		Name: "sender", Hidden: true,
 		Action: func(c *cli.Context) error {
 			if _, err := talk.Arguments(c); err != nil {
 				return err

@@ -11,14 +11,18 @@ import (
 
 // Group is a command that only holds others.
 func Group(name, usage string, commands ...*cli.Command) *cli.Command {
+	return &cli.Command{Name: name, Usage: usage, Subcommands: commands, Action: Unknown}
+}
+
+// Alike has commands, and all below them, take a wrong word in the same way.
+func Alike(commands []*cli.Command) []*cli.Command {
 	for _, command := range commands {
 		command.OnUsageError = UsageError
-		command.HideHelpCommand = true // a guest may be called help
+		// A guest may be called help. Where no word can follow, as in `vmctl status help`, it asks for help.
+		command.HideHelpCommand = command.ArgsUsage != "" || len(command.Subcommands) > 0 || command.Hidden
+		Alike(command.Subcommands)
 	}
-	return &cli.Command{
-		Name: name, Usage: usage, Subcommands: commands, HideHelpCommand: true,
-		OnUsageError: UsageError, Action: Unknown,
-	}
+	return commands
 }
 
 // UsageError says what the parser found, in our words.
