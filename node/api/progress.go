@@ -109,7 +109,8 @@ func carryOutAt[T any](ctx context.Context, c *Client, path, what string, option
 		}
 	}
 	if err := lines.Err(); err != nil && ctx.Err() == nil {
-		return last, Errorf(Unreachable, "read the progress of %s: %v", what, err).WithHint("See `vmctl status`.")
+		return last, Errorf(Unreachable, "the agent stopped answering in the middle of the command: %v", err).
+			WithHint("It may or may not have taken effect. Check with `vmctl status` and `vmctl events`.")
 	}
 	return last, ctx.Err()
 }
