@@ -270,7 +270,7 @@ func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
 			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` there takes the guest back, and `vmctl vm rm %s --force` removes it.", name, name)
 	}
 	if !g.IsMine() {
-		return nil, api.Errorf(api.Conflict, "%s belongs to node %s now", name, g.OwnerName()).WithHint("Try again.")
+		return nil, api.Errorf(api.Conflict, "%s belongs to node %s now", g.Name(), g.OwnerName()).WithHint("Try again.")
 	}
 	return g, nil
 }
