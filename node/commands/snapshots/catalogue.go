@@ -175,6 +175,9 @@ func (s *Snapshots) named(ctx context.Context, vmName, name string) (one kept, e
 	if i := slices.IndexFunc(all, func(k kept) bool { return k.Spec.Name == vmName && k.Name == name }); i >= 0 {
 		return one, none.WithHint("A removed guest of that name has one: give its UUID, %s, in place of the name.", all[i].VM)
 	}
+	if other, paired := s.Commands.Members.Peer(); paired && s.Peer.Name() == "" {
+		return one, none.WithHint("Node %s does not answer, and may have it. `vmctl snapshot ls %s` lists those that are here.", other.Name, vmName)
+	}
 	return one, none.WithHint("`vmctl snapshot ls %s` lists them.", vmName)
 }
 
