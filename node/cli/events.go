@@ -65,5 +65,5 @@ func eventsCommand() *cli.Command {
 }
 
 func eventLine(w *tabwriter.Writer, e api.Event) {
-	fmt.Fprintf(w, "%s  %-8s %-8s %-18s %-12s %s\n", e.Time.Local().Format("2006-01-02 15:04:05.000"), e.Node, e.Severity, e.Kind, e.VM, e.Message)
+	fmt.Fprintf(talk.Harmless(w), "%s  %-8s %-8s %-18s %-12s %s\n", e.Time.Local().Format("2006-01-02 15:04:05.000"), e.Node, e.Severity, e.Kind, e.VM, e.Message)
 }

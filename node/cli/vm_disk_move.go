@@ -59,7 +59,7 @@ func vmDiskMove(c *cli.Context) error {
 		return nil
 	}
 	for _, warning := range m.Warnings {
-		fmt.Fprintln(c.App.ErrWriter, "vmctl: warning: "+warning)
+		fmt.Fprintln(talk.Harmless(c.App.ErrWriter), "vmctl: warning: "+warning)
 	}
 	fmt.Fprintf(c.App.Writer, "disk %s of %s is in %s on %s\n", m.Disk, m.VM, m.To, m.Node)
 	if m.PauseMS > 0 {

@@ -131,7 +131,7 @@ func backupList(c *cli.Context) error {
 		return api.Errorf(api.Unreachable, "place %s cannot be read: %s", away[0], list.Away[away[0]]).WithHint("`vmctl backup place ls` shows all places.")
 	}
 	for _, place := range slices.Sorted(maps.Keys(list.Away)) {
-		fmt.Fprintf(c.App.ErrWriter, "vmctl: warning: place %s cannot be read: %s\n", place, list.Away[place])
+		fmt.Fprintf(talk.Harmless(c.App.ErrWriter), "vmctl: warning: place %s cannot be read: %s\n", place, list.Away[place])
 	}
 	return talk.Show(c, append([]api.Backup{}, list.Backups...), func(w *tabwriter.Writer) {
 		if len(list.Backups) == 0 {
@@ -141,7 +141,7 @@ func backupList(c *cli.Context) error {
 		fmt.Fprintln(w, "VM\tBACKUP\tTIME\tHAS\tSIZE\tNEW\tPLACE\tDESCRIPTION")
 		for _, b := range list.Backups {
 			has := snapshots.Content(api.Snapshot{Memory: b.Memory, Quiesced: b.Quiesced})
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", b.VM, ShortID(b.ID), b.Time.Local().Format(time.DateTime), has, talk.Bytes(b.Bytes), talk.Bytes(b.StoredBytes), b.Place, b.Description)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", b.VM, ShortID(b.ID), b.Time.Local().Format(time.DateTime), has, talk.Bytes(b.Bytes), talk.Bytes(b.StoredBytes), b.Place, talk.Cell(b.Description))
 		}
 	})
 }

@@ -89,12 +89,12 @@ func placeAdd(c *cli.Context) error {
 		return err
 	}
 	for _, warning := range place.Warnings {
-		fmt.Fprintln(c.App.ErrWriter, "vmctl: warning: "+warning)
+		fmt.Fprintln(talk.Harmless(c.App.ErrWriter), "vmctl: warning: "+warning)
 	}
 	stored := false
 	if file != "" && place.Key != "" {
 		if err := WriteKey(file, place.Key); err != nil { // it is shown below, and never again
-			fmt.Fprintf(c.App.ErrWriter, "vmctl: warning: the key could not be stored: %v\n", err)
+			fmt.Fprintf(talk.Harmless(c.App.ErrWriter), "vmctl: warning: the key could not be stored: %v\n", err)
 		} else {
 			stored = true
 		}

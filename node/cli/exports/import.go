@@ -94,7 +94,7 @@ func importGuest(c *cli.Context) error {
 	each := func(w api.ExportWork) error {
 		if w.Foreign != nil && !told && !talk.AsJSON(c) {
 			told = true
-			lines := tabwriter.NewWriter(c.App.ErrWriter, 0, 4, 2, ' ', 0)
+			lines := tabwriter.NewWriter(talk.Harmless(c.App.ErrWriter), 0, 4, 2, ' ', 0)
 			foreignLines(lines, w)
 			if err := lines.Flush(); err != nil {
 				return err

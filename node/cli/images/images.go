@@ -128,7 +128,7 @@ func Fetch(c *cli.Context, options api.ImageOptions) (path string, err error) {
 		return "", err
 	}
 	if work.Image.Checksum == "" {
-		fmt.Fprintf(c.App.ErrWriter, "vmctl: warning: %s was not checked, because its server publishes no checksum beside it; give one with --checksum\n", work.Image.Name)
+		fmt.Fprintf(talk.Harmless(c.App.ErrWriter), "vmctl: warning: %s was not checked, because its server publishes no checksum beside it; give one with --checksum\n", work.Image.Name)
 	}
 	return work.Image.Path, nil
 }

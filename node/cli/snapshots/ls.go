@@ -92,7 +92,7 @@ func snapshotShow(c *cli.Context) error {
 			disks = append(disks, d.Name+" "+talk.Bytes(d.Size))
 		}
 		for _, line := range [][2]string{
-			{"guest", s.VM + " (" + s.UUID + ")"}, {"snapshot", s.Name + " (" + s.ID + ")"}, {"description", s.Description},
+			{"guest", s.VM + " (" + s.UUID + ")"}, {"snapshot", s.Name + " (" + s.ID + ")"}, {"description", talk.Cell(s.Description)},
 			{"taken", s.Time.Local().Format("2006-01-02 15:04:05") + " on node " + s.Node}, {"kept on", strings.Join(s.Nodes, " and ")}, {"guest then", s.State}, {"has", Content(s)},
 			{"came from", s.Parent}, {"expires", expiryText(s)}, {"disks", strings.Join(disks, ", ")}, {"memory", talk.Bytes(s.MemoryBytes)},
 			{"size", talk.Bytes(s.Bytes) + ", of which " + talk.Bytes(s.StoredBytes) + " were new"}, {"machine", s.Machine + ", QEMU " + s.QEMU},

@@ -42,7 +42,7 @@ func Text(w api.SnapshotWork) string {
 // Warn prints what the agent has to say about what it did.
 func Warn(c *cli.Context, w api.SnapshotWork) {
 	for _, text := range w.Warnings {
-		fmt.Fprintln(c.App.ErrWriter, "vmctl: warning: "+text)
+		fmt.Fprintln(talk.Harmless(c.App.ErrWriter), "vmctl: warning: "+text)
 	}
 }
 
@@ -66,5 +66,5 @@ func expiryText(s api.Snapshot) string {
 }
 
 func snapshotLine(w *tabwriter.Writer, name string, s api.Snapshot) {
-	fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, s.Time.Local().Format(time.DateTime), Content(s), talk.Bytes(s.Bytes), talk.Bytes(s.StoredBytes), strings.Join(s.Nodes, ", "), expiryText(s), s.Description)
+	fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, s.Time.Local().Format(time.DateTime), Content(s), talk.Bytes(s.Bytes), talk.Bytes(s.StoredBytes), strings.Join(s.Nodes, ", "), expiryText(s), talk.Cell(s.Description))
 }

@@ -45,6 +45,7 @@ func Report(err error, stderr io.Writer) int {
 	if !strings.HasPrefix(message, "vmctl ") && !strings.HasPrefix(message, "vmctl:") { // wrong usage names the command
 		message = "vmctl: " + message
 	}
+	stderr = Harmless(stderr)
 	fmt.Fprintln(stderr, message)
 	if e.Hint != "" {
 		fmt.Fprintf(stderr, "  %s\n", e.Hint)

@@ -25,7 +25,7 @@ func Show(c *cli.Context, value any, people func(*tabwriter.Writer)) error {
 		encoder.SetIndent("", "  ")
 		return encoder.Encode(value)
 	}
-	w := tabwriter.NewWriter(c.App.Writer, 0, 4, 2, ' ', 0)
+	w := tabwriter.NewWriter(Harmless(c.App.Writer), 0, 4, 2, ' ', 0)
 	people(w)
 	return w.Flush()
 }
@@ -33,7 +33,7 @@ func Show(c *cli.Context, value any, people func(*tabwriter.Writer)) error {
 // Warn prints what the agent has to say about what it did, beside the answer.
 func Warn(c *cli.Context, v api.VM) {
 	for _, text := range v.Warnings {
-		fmt.Fprintf(c.App.ErrWriter, "vmctl: warning: %s\n", text)
+		fmt.Fprintf(Harmless(c.App.ErrWriter), "vmctl: warning: %s\n", text)
 	}
 }
 
