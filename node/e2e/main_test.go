@@ -158,6 +158,7 @@ func (b *bench) watch() {
 	})
 	b.first, err = b.WaitAnswer(ctx, time.Minute)
 	b.must(err)
+	b.heardSince(b.began) // a guest may answer before its first record, which tests compare with
 	if b.vm.Protection.Level != "none" {
 		b.saved, err = b.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now()))
 		b.must(err)

@@ -56,9 +56,9 @@ func TestSnapshotsAtRandom(t *testing.T) {
 	}
 	take := func(args ...string) {
 		t.Helper()
-		token, _, _ := b.recorder.Last()
+		proof := b.heardSince(time.Now()) // the last record may be of the boot before
 		s, counter := b.snapshotOf(b.A, args...)
-		kept[s.Name] = was{s, token.Token, counter}
+		kept[s.Name] = was{s, proof.Token, counter}
 	}
 	take("first")
 	for step := range *snapshotSteps {
