@@ -278,7 +278,7 @@ func launchOf(r Request) guard.Launch {
 func dialUntilUp(ctx context.Context, p Platform, warden Guard, socket string) (Monitor, error) {
 	ctx, cancel := context.WithTimeout(ctx, comeUp)
 	defer cancel()
-	retry := time.NewTicker(5 * time.Millisecond)
+	retry := time.NewTicker(2 * time.Millisecond)
 	defer retry.Stop()
 	for {
 		monitor, err := p.Dial(ctx, socket)

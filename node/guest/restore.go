@@ -70,9 +70,9 @@ func (g Restoring) take(restore records.Restore) error {
 	return nil
 }
 
-// readMemory has a file be the memory of a snapshot, and says whether the guest ran. was: it is that of
-// the guest until now.
-func (g Restoring) readMemory(ctx context.Context, from records.Restore, file *memory.File, was bool) (ran bool, devices []byte, err error) {
+// readMemory has a file be the memory of a snapshot, and says whether the guest ran. live is that file
+// if it was the guest's memory until now, and else nil.
+func (g Restoring) readMemory(ctx context.Context, from records.Restore, file *memory.File, live *memory.Image) (ran bool, devices []byte, err error) {
 	open := g.host.Snapshots.Shelf
 	if from.Place != "" {
 		open = func(ctx context.Context) (*snapshot.Shelf, error) { return g.host.Elsewhere(ctx, from.Place) }
@@ -85,21 +85,16 @@ func (g Restoring) readMemory(ctx context.Context, from records.Restore, file *m
 	if err != nil {
 		return false, nil, err
 	}
-	devices, err = shelf.Memory(ctx, from.Snapshot, file, int64(g.Spec().MemoryFile()), g.known(ctx, was))
+	devices, err = shelf.Memory(ctx, from.Snapshot, file, int64(g.Spec().MemoryFile()), g.known(ctx, live))
 	return kept.RunState == string(vm.StateRunning), devices, err
 }
 
 // known says what the guest's memory was until now; nil: nobody knows.
-func (g Restoring) known(ctx context.Context, was bool) *snapshot.Known {
+func (g Restoring) known(ctx context.Context, live *memory.Image) *snapshot.Known {
 	id, of := g.Protect.Instants.Last()
-	if !was || id == "" {
+	if live == nil || id == "" {
 		return nil
 	}
-	live, err := memory.Open(g.Layout.RAM(), int64(g.Spec().MemoryFile()))
-	if err != nil {
-		return nil
-	}
-	defer live.Close()
 	changed, err := of.Changed(ctx, live)
 	if err != nil {
 		return nil
@@ -218,11 +213,17 @@ func (g Restoring) resume(ctx context.Context, from records.Restore) (*state.Mac
 	if err != nil {
 		return nil, err
 	}
+	var live *memory.Image
+	if had {
+		if live, err = memory.Open(ram, int64(g.Spec().MemoryFile())); err == nil {
+			defer live.Close() // when the guest runs: to unmap takes 50 ms a GiB
+		}
+	}
 	ran, was := false, string(vm.StatePaused)
 	m, err := g.host.Runner.StartFrom(ctx, g.Guest.Guest, now.Epoch, run.Saved{
 		RAM: ram, Runs: func() bool { return ran },
 		Fill: func(ctx context.Context) (devices []byte, err error) {
-			if ran, devices, err = g.readMemory(ctx, from, file, had); ran {
+			if ran, devices, err = g.readMemory(ctx, from, file, live); ran {
 				was = string(vm.StateRunning)
 			}
 			return devices, err
