@@ -2,6 +2,8 @@ package checkpoint
 
 import (
 	"os"
+	"runtime"
+	"sync"
 	"testing"
 	"time"
 )
@@ -67,11 +69,20 @@ func TestWork(t *testing.T) {
 	if w.part(os.Getpid()) != 1 {
 		t.Error("what is not known is taken for rest")
 	}
+	began := time.Now()
 	w.goOn(os.Getpid())
-	for began := time.Now(); time.Since(began) < 20*ms; {
-		continue
+	var workers sync.WaitGroup
+	for range 2 { // one may have the first thread
+		workers.Go(func() {
+			runtime.LockOSThread()
+			defer runtime.UnlockOSThread()
+			for processorTime(os.Getpid()) < w.before+20*ms {
+				continue
+			}
+		})
 	}
-	if part := w.part(os.Getpid()); part < 0.05 {
+	workers.Wait()
+	if part := w.part(os.Getpid()); part < float64(10*ms)/float64(time.Since(began)) {
 		t.Errorf("it works, and %.2f is seen", part)
 	}
 	if processorTime(1<<22) >= 0 {

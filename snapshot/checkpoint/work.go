@@ -1,19 +1,31 @@
 package checkpoint
 
 import (
+	"os"
+	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// processorTime is what a process has taken of the processors; less than 0: it is not known.
+// processorTime is what a QEMU has taken of the processors for its guest; less than 0: it is not known.
+// Its first thread is left out: that clears up after each checkpoint, for as long as a quiet guest works.
 func processorTime(pid int) time.Duration {
 	const scheduled = 2 // of the clocks that a process has
 	var t unix.Timespec
 	if err := unix.ClockGettime(int32(^pid<<3|scheduled), &t); err != nil {
 		return -1
 	}
-	return time.Duration(t.Nano())
+	return max(time.Duration(t.Nano())-firstThreadTime(pid), 0)
+}
+
+// firstThreadTime is 0 where the kernel does not say it.
+func firstThreadTime(pid int) time.Duration {
+	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/schedstat")
+	ran, _, _ := strings.Cut(string(stat), " ")
+	ns, _ := strconv.ParseInt(ran, 10, 64)
+	return time.Duration(ns)
 }
 
 // work is what a guest does between two pauses.
@@ -31,5 +43,5 @@ func (w *work) part(pid int) float64 {
 	if w.runs.IsZero() || now < 0 || w.before < 0 || ran <= 0 {
 		return 1
 	}
-	return float64(now-w.before) / float64(ran)
+	return float64(max(now-w.before, 0)) / float64(ran)
 }
