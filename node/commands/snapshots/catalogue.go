@@ -176,7 +176,7 @@ func (s *Snapshots) named(ctx context.Context, vmName, name string) (one kept, e
 		return one, none.WithHint("A removed guest of that name has one: give its UUID, %s, in place of the name.", all[i].VM)
 	}
 	if other, paired := s.Commands.Members.Peer(); paired && s.Peer.Name() == "" {
-		return one, none.WithHint("Node %s does not answer, and may have it. `vmctl snapshot ls %s` lists those that are here.", other.Name, vmName)
+		return one, none.WithHint("Node %s may have it, and cannot be asked. `vmctl snapshot ls %s` lists those that are here.", other.Name, vmName)
 	}
 	return one, none.WithHint("`vmctl snapshot ls %s` lists them.", vmName)
 }
