@@ -139,7 +139,7 @@ func (n *Node) emptyAll(ctx context.Context, todo []*guest.Guest, refusal error,
 func (n *Node) copyAway(ctx context.Context, g *guest.Guest, until time.Time) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	ctx, end := context.WithDeadlineCause(ctx, until, errors.New("there was no time to copy it to the peer"))
+	ctx, end := context.WithDeadlineCause(ctx, until, errNoTime)
 	defer end()
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -147,11 +147,23 @@ func (n *Node) copyAway(ctx context.Context, g *guest.Guest, until time.Time) er
 	began := time.Now()
 	return n.migration.Empty(ctx, g, func(m api.Migration) {
 		n.emptied.tell(m)
-		takes := time.Duration(m.RemainingSeconds * float64(time.Second))
-		if time.Since(began) > copyJudged && takes > time.Until(until) {
-			cancel(fmt.Errorf("copying it to the peer would take %v more", takes.Round(time.Second)))
+		if err := tooSlow(m.RemainingSeconds, time.Until(until)); err != nil && time.Since(began) > copyJudged {
+			cancel(err)
 		}
 	})
+}
+
+var errNoTime = errors.New("there was no time to copy it to the peer")
+
+// tooSlow says whether a copy that needs so many seconds more, 0 if that is not known, is given up.
+func tooSlow(seconds float64, left time.Duration) error {
+	switch {
+	case seconds <= left.Seconds():
+		return nil
+	case seconds < 1:
+		return errNoTime
+	}
+	return fmt.Errorf("%w, which would take %v more", errNoTime, time.Duration(seconds)*time.Second)
 }
 
 // emptyOf hands one guest over, unless it is known why not, or shuts it down; how says why
