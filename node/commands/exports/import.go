@@ -53,8 +53,9 @@ func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, tell fun
 	if err != nil {
 		return work, err
 	}
-	if _, _, err := e.local(ctx, one.ID); err != nil { // else it was brought here before
-		if _, err := from.Copy(ctx, one, to, func(read int64) {
+	var copied snapshot.Snapshot
+	if _, _, err := e.local(ctx, one.ID); err != nil { // else it is the user's, or was brought here before
+		if copied, err = from.Copy(ctx, one, to, func(read int64) {
 			now := work
 			now.DoneBytes, now.Progress = read, float64(read)/float64(max(one.Bytes, 1))
 			tell(now)
@@ -71,13 +72,25 @@ func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, tell fun
 	if err != nil {
 		return work, err
 	}
-	if err := e.Snapshots.RemoveSnapshot(ctx, one.VM, one.ID); err != nil {
+	if err := e.dropImported(ctx, one, copied.Key); err != nil {
 		work.Warnings = append(work.Warnings, fmt.Sprintf("a copy of what was imported stays as a snapshot: %v", err))
 	}
 	if o.Start && o.Name == "" && !work.Resumed {
 		_, err = e.Commands.Act(ctx, work.VM, api.Start, api.Option{Force: o.Force})
 	}
 	return work, err
+}
+
+// dropImported removes the snapshot that an import has read. A file that was exported from a
+// user's snapshot has that snapshot's ID, so only a copy that this import has made may go.
+func (e *Exports) dropImported(ctx context.Context, one snapshot.Snapshot, copied string) error {
+	switch {
+	case one.Passing:
+		return e.Snapshots.RemoveSnapshot(ctx, one.VM, one.ID)
+	case copied != "":
+		return e.Snapshots.RemoveLocalCopy(ctx, copied)
+	}
+	return nil
 }
 
 // guestIn is what a file has: the newest, if an export was broken off and gone on with.

@@ -120,6 +120,16 @@ func (s *Snapshots) note(id string, c *records.SnapshotCopy) error {
 	})
 }
 
+// RemoveLocalCopy removes a snapshot from this node's repository, and leaves the peer's copy.
+func (s *Snapshots) RemoveLocalCopy(ctx context.Context, key string) error {
+	shelf, err := s.Local.Shelf(ctx)
+	if err != nil {
+		return err
+	}
+	defer s.unused.Store(true)
+	return shelf.Remove(ctx, key)
+}
+
 // remove removes a snapshot everywhere. Where nobody answers it goes later.
 func (s *Snapshots) remove(ctx context.Context, one kept) error {
 	copies, err := s.copies()

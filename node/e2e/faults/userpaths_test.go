@@ -57,6 +57,17 @@ func TestFilesOfOthers(t *testing.T) {
 			}
 			return ""
 		}},
+		{"an import removes the snapshot that was exported", "is gone", func(s *site) string {
+			for _, line := range []string{"vm create f --memory 32M --disk 1M", "snapshot create f mine", "export f " + s.dir + "/f.vmctl --snapshot mine", "import " + s.dir + "/f.vmctl --name g"} {
+				if out := works(strings.Fields(line)...)(s); out != "" {
+					return out
+				}
+			}
+			if out, _ := s.vmctl(s.A, "snapshot", "ls", "f"); !strings.Contains(out, "mine") {
+				return "the snapshot is gone: " + out
+			}
+			return ""
+		}},
 		{"a password in the URL of a CD", "hunter2", func(s *site) string {
 			out, _ := s.vmctl(s.A, "vm", "create", "d", "--cdrom", "https://anna:hunter2@127.0.0.1/a.iso")
 			if events, _ := s.vmctl(s.A, "events"); strings.Contains(out+events, "hunter2") {
