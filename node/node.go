@@ -90,6 +90,7 @@ type Node struct {
 	emptying sync.Mutex // held while this node is emptied
 	draining sync.Mutex // the same, for maintenance
 	endOnce  sync.Once
+	adopted  chan struct{} // closed when running guests are adopted, or after adoptBound
 	left     chan struct{} // closed when the agent shall end because the node was shut down
 }
 
@@ -129,7 +130,7 @@ func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
 	if config.ownTmpfs {
 		defer mountRAMDir(config.RAMDir, config.Log)()
 	}
-	n := &Node{config: config, log: config.Log, db: db, started: time.Now(), left: make(chan struct{})}
+	n := &Node{config: config, log: config.Log, db: db, started: time.Now(), adopted: make(chan struct{}), left: make(chan struct{})}
 	if n.kept, err = config.keptPolicy(); err != nil {
 		return err
 	}
@@ -246,6 +247,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	n.alarms.Set(alarmConfiguration, "", n.config.Mistake != "", n.config.Mistake)
 	n.recordDirs()
 	n.guests.Settle(asked, adoptBound)
+	close(n.adopted)
 	ready(n)
 	word := "the agent stops; guests keep running"
 	select {

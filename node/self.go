@@ -28,6 +28,7 @@ func (n *Node) backend() *api.Backend {
 		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: measuresOf(n), Historian: n.history,
 		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: outlook.Outlook{Commands: n.commands},
+		Adopted:  n.adopted,
 		Alarmer:  standing.Alarms{Commands: n.commands},
 		Fitter:   &hardware.Hardware{Commands: commands.Beside{Commands: n.commands}},
 		Images:   &images.Images{Library: &library.Library{Dir: filepath.Join(n.config.StateDir, "images")}},

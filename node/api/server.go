@@ -52,6 +52,10 @@ type Backend struct {
 	Forecaster  Forecaster
 	Gatekeeper  Gatekeeper
 	Alarmer     Alarmer
+
+	// Adopted is closed when the agent has adopted the guests that were running. Requests that
+	// change something wait for it, because they would take such a guest for stopped. Nil: none waits.
+	Adopted <-chan struct{}
 }
 
 // Handler serves the API.
@@ -60,7 +64,21 @@ func (b *Backend) Handler() http.Handler {
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		b.fail(w, r, Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
 	})
-	return b.contained(mux)
+	return b.contained(b.afterAdoption(mux))
+}
+
+func (b *Backend) afterAdoption(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if b.Adopted != nil && r.Method != http.MethodGet {
+			select {
+			case <-b.Adopted:
+			case <-r.Context().Done():
+				b.fail(w, r, Errorf(Unreachable, "the request ended while the agent was adopting its guests"))
+				return
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 // Patterns are those of all calls.
