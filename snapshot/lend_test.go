@@ -130,6 +130,11 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 			cut = true
 			l.end()
 			l.serve()
+			// The job ends while nobody watches it. Listing the nodes must not crash QEMU then.
+			for jobs := make([]struct{ Status string }, 1); len(jobs) > 0 && jobs[0].Status != "concluded"; {
+				l.must(qemu.Execute(t.Context(), "query-jobs", nil, &jobs))
+			}
+			l.must(qemu.Execute(t.Context(), "query-named-block-nodes", map[string]any{"flat": true}, nil))
 		}
 	}))
 	l.end()

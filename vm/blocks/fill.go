@@ -2,7 +2,6 @@ package blocks
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 )
@@ -18,43 +17,34 @@ const fillLook = 100 * time.Millisecond
 // file is based on, and be based on none at the end. It goes on where an earlier agent was.
 // What the guest writes meanwhile stays.
 func (d Disk) Fill(ctx context.Context, tell func(done, total int64)) error {
+	now, err := d.fillJob(ctx)
+	if err != nil {
+		return err
+	}
 	there, err := list(ctx, d.Monitor)
 	if err != nil {
 		return err
 	}
 	used, _ := present(there, d.Number)
-	now, err := d.findJob(ctx, d.filling())
-	if err != nil {
-		return err
-	}
 	if now == nil {
 		if there[used.Base].Backing == "" {
 			return nil
 		}
-		job := object{"job-id": d.filling(), "device": used.Base, "speed": fillRate, "on-error": "report", "auto-dismiss": false}
+		// QEMU before 10.0.10 crashes in query-named-block-nodes while it keeps a concluded stream job.
+		job := object{"job-id": d.filling(), "device": used.Base, "speed": fillRate, "on-error": "report", "auto-dismiss": true}
 		if err := d.do(ctx, "block-stream", job); err != nil {
 			return fmt.Errorf("fill disk %s: %w", d.Name, err)
 		}
 	}
 	for {
-		now, err := d.findJob(ctx, d.filling())
+		now, err := d.fillJob(ctx)
 		switch {
 		case err != nil:
 			return err
 		case now == nil:
-			return fmt.Errorf("fill disk %s: QEMU has given it up", d.Name)
-		case now.Status != "concluded":
-			tell(now.Done, now.Total)
-		default:
-			err := d.do(ctx, "job-dismiss", object{"id": d.filling()})
-			if now.Error != "" {
-				err = errors.Join(errors.New(now.Error), err)
-			}
-			if err != nil {
-				return fmt.Errorf("fill disk %s: %w", d.Name, err)
-			}
 			return d.filled(ctx, used)
 		}
+		tell(now.Done, now.Total)
 		select {
 		case <-time.After(fillLook):
 		case <-ctx.Done():
@@ -63,12 +53,21 @@ func (d Disk) Fill(ctx context.Context, tell func(done, total int64)) error {
 	}
 }
 
-// filled says whether the disk is based on no other image: a job that was cancelled ends
-// without an error, too.
+// fillJob returns the disk's stream job, or nil if none runs. It dismisses a concluded job
+// that release 74ae0454 has started.
+func (d Disk) fillJob(ctx context.Context) (*job, error) {
+	now, err := d.findJob(ctx, d.filling())
+	if err != nil || now == nil || now.Status != "concluded" {
+		return now, err
+	}
+	return nil, d.do(ctx, "job-dismiss", object{"id": d.filling()})
+}
+
+// filled returns an error if the disk still has a backing file after its stream job has ended.
 func (d Disk) filled(ctx context.Context, used Nodes) error {
 	there, err := list(ctx, d.Monitor)
 	if err == nil && there[used.Base].Backing != "" {
-		err = fmt.Errorf("fill disk %s: QEMU has ended it early", d.Name)
+		err = fmt.Errorf("fill disk %s: QEMU's stream job has failed; check the backup target, and the free space for the disk", d.Name)
 	}
 	return err
 }
