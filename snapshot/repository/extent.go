@@ -24,6 +24,12 @@ func (e Extents) touch(start, end int64) bool {
 	return i < len(e) && e[i].Start < end
 }
 
+// cover reports whether one extent of e contains all bytes from start to before end.
+func (e Extents) cover(start, end int64) bool {
+	i := sort.Search(len(e), func(i int) bool { return e[i].End > start })
+	return i < len(e) && e[i].Start <= start && e[i].End >= end
+}
+
 // add appends an extent that begins at the last one's end or later.
 func (e Extents) add(start, end int64) Extents {
 	if last := len(e) - 1; last >= 0 && e[last].End == start {

@@ -1,20 +1,29 @@
 package repository
 
-// Holes are the larger parts of the stream that have only zeroes: those that it says without
-// looking at its blocks' names.
-func (s *Stream) Holes() (holes Extents, err error) {
-	if len(s.tree.levels) < 2 {
+// Holes returns the ranges of the stream whose lowest nodes are holes. It reads only the nodes
+// above those, so it omits smaller holes.
+func (s *Stream) Holes() (Extents, error) {
+	if s.tree.size == 0 {
 		return nil, nil
 	}
-	width := int64(fan) * int64(s.tree.block)
-	for i := range s.tree.levels[1] {
-		h, err := s.tree.name(s.ctx, 1, i)
-		if err != nil {
+	return s.holes(nil, len(s.tree.levels)-1, 0)
+}
+
+// holes appends the holes under one node to found.
+func (s *Stream) holes(found Extents, level int, index int64) (Extents, error) {
+	t := s.tree
+	h, err := t.name(s.ctx, level, index)
+	if err != nil {
+		return nil, err
+	}
+	if h == hole {
+		width := span(level) * int64(t.block)
+		return found.add(index*width, min((index+1)*width, t.size)), nil
+	}
+	for child := index * fan; level > 1 && child < min((index+1)*fan, t.levels[level-1]); child++ {
+		if found, err = s.holes(found, level-1, child); err != nil {
 			return nil, err
 		}
-		if h == hole {
-			holes = holes.add(i*width, min((i+1)*width, s.tree.size))
-		}
 	}
-	return holes, nil
+	return found, nil
 }

@@ -18,6 +18,9 @@ func (s *Stream) Renew(to Renewed, only Extents) error {
 		return s.WriteTo(to, only)
 	}
 	return s.pieces(Extents{{0, s.tree.size}}, func(s *Stream, from, end int64, buf []byte) error {
+		if end-from > int64(len(buf)) { // a long hole
+			return to.Punch(from, end-from)
+		}
 		has, err := to.Has(from, end)
 		if err != nil {
 			return err

@@ -83,6 +83,9 @@ func (s *Stream) ReadAt(p []byte, off int64) (n int, err error) {
 
 // Data returns the first run at or after from that is no hole; io.EOF if there is none.
 func (s *Stream) Data(from int64) (Extent, error) {
+	if from >= s.tree.size {
+		return Extent{}, io.EOF
+	}
 	block := int64(s.tree.block)
 	start, end, err := s.tree.data(s.ctx, from/block)
 	if err != nil {
@@ -95,50 +98,38 @@ func (s *Stream) Data(from int64) (Extent, error) {
 // without reading either. What only the longer one has differs.
 func (s *Stream) Changed(other *Stream) (changed Extents, err error) {
 	a, b := s.tree, other.tree
-	block := int64(a.block)
-	shorter := min(a.size, b.size) / block // blocks that both have whole
-	for i := int64(0); i < shorter; {
-		end := min((i/fan+1)*fan, shorter)
-		if i%fan == 0 && (i+fan)*block <= min(a.size, b.size) {
-			one, err := a.name(s.ctx, 1, i/fan)
+	block, shorter := int64(a.block), min(a.size, b.size)
+	var compare func(level int, index int64) error
+	compare = func(level int, index int64) error {
+		width := span(level) * block
+		start, end := index*width, (index+1)*width
+		if sameRange(a.size, b.size, end) {
+			one, err := a.name(s.ctx, level, index)
 			if err != nil {
-				return nil, err
+				return err
 			}
-			two, err := b.name(s.ctx, 1, i/fan)
-			if err != nil {
-				return nil, err
-			}
-			if one == two {
-				i = end
-				continue
+			if two, err := b.name(s.ctx, level, index); err != nil || one == two {
+				return err
 			}
 		}
-		for ; i < end; i++ {
-			one, err := a.name(s.ctx, 0, i)
-			if err != nil {
-				return nil, err
+		if level == 0 {
+			changed = changed.add(start, min(end, shorter))
+			return nil
+		}
+		for child := index * fan; child < (index+1)*fan && child*(width/fan) < shorter; child++ {
+			if err := compare(level-1, child); err != nil {
+				return err
 			}
-			two, err := b.name(s.ctx, 0, i)
-			if err != nil {
-				return nil, err
-			}
-			if one != two {
-				changed = changed.add(i*block, (i+1)*block)
-			}
+		}
+		return nil
+	}
+	if shorter > 0 {
+		if err := compare(min(len(a.levels), len(b.levels))-1, 0); err != nil {
+			return nil, err
 		}
 	}
-	if longer := max(a.size, b.size); shorter*block < longer {
-		if a.size == b.size { // the last block, which is not whole
-			one, err := a.name(s.ctx, 0, shorter)
-			if err != nil {
-				return nil, err
-			}
-			two, err := b.name(s.ctx, 0, shorter)
-			if err != nil || one == two {
-				return changed, err
-			}
-		}
-		changed = changed.add(shorter*block, longer)
+	if a.size != b.size {
+		changed = changed.add(shorter, max(a.size, b.size))
 	}
 	return changed, nil
 }
@@ -159,30 +150,41 @@ func (s *Stream) WriteTo(to Target, only Extents) error {
 	return s.pieces(only, func(s *Stream, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
 }
 
-// pieces has each piece of these extents seen to, several at a time.
+// pieces calls each for every piece of these extents, from several goroutines. A piece is no
+// longer than buf, unless the whole piece is a hole.
 func (s *Stream) pieces(only Extents, each func(s *Stream, from, end int64, buf []byte) error) error {
 	const piece = frameSize
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	defer cancel(nil)
+	reader := &Stream{ctx, s.tree}
 	var (
 		mu   sync.Mutex
 		next int64
+		run  Extent // the first data at or after the last piece's start
 	)
 	take := func() (from, end int64, ok bool) { // the next piece
 		mu.Lock()
 		defer mu.Unlock()
-		for len(only) > 0 {
-			from = max(next, only[0].Start)
-			if end = min(only[0].End, s.tree.size, from-from%piece+piece); from < end {
-				next = end
-				return from, end, true
+		for ; len(only) > 0; only = only[1:] {
+			from, end = max(next, only[0].Start), min(only[0].End, s.tree.size)
+			if from >= end {
+				continue
 			}
-			only = only[1:]
+			if run.End <= from {
+				var err error
+				if run, err = reader.Data(from); errors.Is(err, io.EOF) {
+					run = Extent{s.tree.size, s.tree.size}
+				} else if err != nil {
+					cancel(err)
+					break
+				}
+			}
+			next = min(end, max(from-from%piece+piece, run.Start-run.Start%piece))
+			return from, next, true
 		}
 		return 0, 0, false
 	}
-	ctx, cancel := context.WithCancelCause(s.ctx)
-	defer cancel(nil)
 	var wg sync.WaitGroup
-	reader := &Stream{ctx, s.tree}
 	for range cap(s.tree.r.threads) + 1 {
 		wg.Go(func() {
 			buf := make([]byte, piece)
@@ -197,7 +199,7 @@ func (s *Stream) pieces(only Extents, each func(s *Stream, from, end int64, buf 
 	return context.Cause(ctx)
 }
 
-// write writes what is from from to end, of buf's length at most.
+// write writes the bytes from from to before end. No run of data in them may be longer than buf.
 func (s *Stream) write(to Target, from, end int64, buf []byte) error {
 	for from < end {
 		run, err := s.Data(from)

@@ -22,6 +22,19 @@ func shape(size int64, block int) []int64 {
 	return levels
 }
 
+// span returns the number of blocks under a full node of a level; 1 for level 0.
+func span(level int) int64 {
+	blocks := int64(1)
+	for range level {
+		blocks *= fan
+	}
+	return blocks
+}
+
+// sameRange reports whether a node that would end at byte end if it were full covers the same
+// bytes in streams of sizes a and b. Only then can the two names be compared or exchanged.
+func sameRange(a, b, end int64) bool { return a == b || end <= min(a, b) }
+
 // builder makes a tree from the names of a stream's blocks, in order.
 type builder struct {
 	levels [][]byte // names that have no node yet
@@ -32,8 +45,8 @@ func newBuilder(size int64, block int, store func([]byte) (Hash, error)) *builde
 	return &builder{make([][]byte, len(shape(size, block))), store}
 }
 
-// add takes the next name of a level: 0 for a block, 1 for a whole lowest node, which
-// needs level 0 to be empty.
+// add takes the next name of a level: 0 for a block, higher for a node. All lower levels must
+// be empty.
 func (b *builder) add(level int, h Hash) error {
 	b.levels[level] = append(b.levels[level], h[:]...)
 	if len(b.levels[level]) < fan*hashSize || level == len(b.levels)-1 {
@@ -143,11 +156,9 @@ func (t *tree) length(index int64) int {
 // there is none. A run ends with its node at the latest.
 func (t *tree) data(ctx context.Context, from int64) (start, end int64, err error) {
 	for i := from; i < t.levels[0]; {
-		// The highest node that begins here and is a hole is passed over at once.
-		level, width := 1, int64(fan)
-		for level < len(t.levels)-1 && i%(width*fan) == 0 {
-			level, width = level+1, width*fan
-		}
+		// The highest node that contains block i and is a hole is skipped in one step.
+		level := len(t.levels) - 1
+		width := span(level)
 		for ; level >= 1; level, width = level-1, width/fan {
 			h, err := t.name(ctx, level, i/width)
 			if err != nil {

@@ -228,16 +228,22 @@ func (w *Writer) Abort() error {
 	return errors.Join(err, w.r.removeNotice(ctx, w.mark.id))
 }
 
-// piece is blocks that are read and hashed together.
+// piece is a run of blocks that are read and hashed together. A piece with a count of 0 needs
+// no reading: its names are known already.
 type piece struct {
 	first, count int64
+	level        int // of the names in the tree; 0 for blocks
 	content      []byte
 	names        []Hash
 	err          error
 	done         chan struct{}
 }
 
-const pieceSize = 1 << 20
+const (
+	pieceSize = 1 << 20
+	// maxQueued limits the pieces that wait behind a slow read. Each holds at most a node's names.
+	maxQueued = 1024
+)
 
 // cut writes the blocks of a stream that are new, and returns the root of its tree.
 func (w *Writer) cut(ctx context.Context, p Part, content Source, changed Extents, kind int) (Hash, error) {
@@ -259,9 +265,8 @@ func (w *Writer) cut(ctx context.Context, p Part, content Source, changed Extent
 		return h, w.keep(h, node, ofList)
 	})
 	defer c.wait()
-	levels := shape(p.Size, int(c.block))
-	for node := range levels[1] {
-		if err := c.node(node, min(levels[0], (node+1)*fan)); err != nil {
+	if p.Size > 0 {
+		if err := c.subtree(len(shape(p.Size, int(c.block)))-1, 0); err != nil {
 			return hole, err
 		}
 	}
@@ -312,20 +317,54 @@ type cutter struct {
 	spare   [][]byte
 }
 
-// node takes care of the blocks of one lowest node, up to before end.
-func (c *cutter) node(index, end int64) error {
-	first := index * fan
-	same := c.old != nil && end*c.block <= c.old.size && !c.changed.touch(first*c.block, end*c.block)
-	if same && !c.w.careful && end == first+fan {
-		name, err := c.old.name(c.ctx, 1, index)
-		if err == nil {
-			return c.push(&piece{first: -1, names: []Hash{name}})
-		}
-		if !errors.Is(err, ErrDamaged) {
+// subtree adds the node with this index at a level of 1 or higher. It descends only if the
+// node's name is not known, so holes and unchanged ranges cost the same whatever their size.
+func (c *cutter) subtree(level int, index int64) error {
+	name, known, err := c.knownNode(level, index)
+	if err != nil {
+		return err
+	}
+	if known {
+		return c.push(&piece{level: level, names: []Hash{name}})
+	}
+	width := span(level-1) * c.block // of a child
+	first, end := index*fan, min((index+1)*fan, (c.size+width-1)/width)
+	if level == 1 {
+		return c.blocks(first, end)
+	}
+	for child := first; child < end; child++ {
+		if err := c.subtree(level-1, child); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// knownNode returns a node's name if the node is a hole or can be taken from the parent.
+func (c *cutter) knownNode(level int, index int64) (name Hash, known bool, err error) {
+	width := span(level) * c.block
+	start, end := index*width, min((index+1)*width, c.size)
+	if c.old != nil && start < c.old.size && !c.changed.cover(start, min(end, c.old.size)) {
+		// Some blocks come from the parent. The source need not have them, so its holes prove nothing.
+		if c.changed.touch(start, end) || !sameRange(c.old.size, c.size, start+width) {
+			return hole, false, nil
+		}
+		name, err := c.old.name(c.ctx, level, index)
+		if !errors.Is(err, ErrDamaged) {
+			return name, err == nil && (name == hole || !c.w.careful && c.w.has(name)), err
 		}
 		c.old = nil
 	}
+	if c.from != nil { // a stored node does not prove that its blocks are stored, so only holes are skipped
+		name, err := c.from.name(c.ctx, level, index)
+		return hole, err == nil && name == hole, err
+	}
+	known, err = c.empty(start, end)
+	return hole, known, err
+}
+
+// blocks adds the blocks from first to before end, which belong to one lowest node.
+func (c *cutter) blocks(first, end int64) error {
 	for i := first; i < end; {
 		name, known, err := c.known(i)
 		if err != nil {
@@ -342,7 +381,7 @@ func (c *cutter) node(index, end int64) error {
 				}
 				names = append(names, name)
 			}
-			if err := c.push(&piece{first: -2, names: names}); err != nil {
+			if err := c.push(&piece{names: names}); err != nil {
 				return err
 			}
 			continue
@@ -381,6 +420,13 @@ func (c *cutter) known(i int64) (Hash, bool, error) {
 		name, err := c.from.name(c.ctx, 0, i)
 		return name, err == nil && c.w.has(name), err
 	}
+	empty, err := c.empty(start, end)
+	return hole, empty, err
+}
+
+// empty reports whether the source has a hole from start to before end. start must not decrease
+// from one call to the next.
+func (c *cutter) empty(start, end int64) (bool, error) {
 	for !c.ended && c.next.End <= start {
 		next, err := c.content.Data(start)
 		if errors.Is(err, io.EOF) {
@@ -388,14 +434,14 @@ func (c *cutter) known(i int64) (Hash, bool, error) {
 			break
 		}
 		if err != nil {
-			return hole, false, err
+			return false, err
 		}
 		if next.End <= start {
-			return hole, false, fmt.Errorf("the source has data from %d to %d, and was asked from %d", next.Start, next.End, start)
+			return false, fmt.Errorf("the source has data from %d to %d, and was asked from %d", next.Start, next.End, start)
 		}
 		c.next = next
 	}
-	return hole, c.ended || c.next.Start >= end, nil
+	return c.ended || c.next.Start >= end, nil
 }
 
 func (w *Writer) has(h Hash) bool {
@@ -406,7 +452,7 @@ func (w *Writer) has(h Hash) bool {
 
 // push has a piece read, and takes in the eldest if there are many.
 func (c *cutter) push(p *piece) error {
-	if p.first >= 0 {
+	if p.count > 0 {
 		if last := len(c.spare) - 1; last >= 0 {
 			p.content, c.spare = c.spare[last], c.spare[:last]
 		} else {
@@ -416,7 +462,7 @@ func (c *cutter) push(p *piece) error {
 		p.done = c.w.r.run(func() { c.read(p) })
 	}
 	c.queue = append(c.queue, p)
-	for len(c.queue) > 0 && (c.reading > c.depth || c.queue[0].done == nil) {
+	for len(c.queue) > 0 && (c.reading > c.depth || len(c.queue) > maxQueued || c.queue[0].done == nil) {
 		if err := c.settle(); err != nil {
 			return err
 		}
@@ -450,9 +496,6 @@ func (c *cutter) read(p *piece) {
 func (c *cutter) settle() error {
 	p := c.queue[0]
 	c.queue = c.queue[1:]
-	if p.first == -1 {
-		return c.tree.add(1, p.names[0])
-	}
 	if p.done != nil {
 		<-p.done
 		c.reading--
@@ -472,7 +515,7 @@ func (c *cutter) settle() error {
 				return err
 			}
 		}
-		if err := c.tree.add(0, name); err != nil {
+		if err := c.tree.add(p.level, name); err != nil {
 			return err
 		}
 	}

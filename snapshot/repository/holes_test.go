@@ -1,0 +1,272 @@
+package repository
+
+import (
+	"bytes"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+
+	"vmctl/store/seedtest"
+)
+
+// sparseDisk is a Source of any size that holds only the blocks that were written.
+type sparseDisk struct {
+	size, block int64
+	blocks      map[int64][]byte
+}
+
+func (d sparseDisk) ReadAt(p []byte, off int64) (int, error) {
+	clear(p)
+	for i, data := range d.blocks {
+		if at := i*d.block - off; at >= 0 && at < int64(len(p)) { // the writer reads whole blocks
+			copy(p[at:], data)
+		}
+	}
+	return len(p), nil
+}
+
+func (d sparseDisk) Data(from int64) (Extent, error) {
+	for _, i := range slices.Sorted(maps.Keys(d.blocks)) {
+		if end := min((i+1)*d.block, d.size); end > from && i*d.block < d.size {
+			return Extent{max(from, i*d.block), end}, nil
+		}
+	}
+	return Extent{}, io.EOF
+}
+
+// names returns the names of the blocks that are not holes.
+func (d sparseDisk) names() map[int64]Hash {
+	names := map[int64]Hash{}
+	for i, data := range d.blocks {
+		if length := min(d.block, d.size-i*d.block); length > 0 && hashOf(data[:length]) != hole {
+			names[i] = hashOf(data[:length])
+		}
+	}
+	return names
+}
+
+// plainRoot builds the tree block by block, as docs/repository.md describes it.
+func (d sparseDisk) plainRoot() Hash {
+	list := make([]byte, (d.size+d.block-1)/d.block*hashSize)
+	for i, name := range d.names() {
+		copy(list[i*hashSize:], name[:])
+	}
+	for {
+		var above []byte
+		for node := range slices.Chunk(list, fan*hashSize) {
+			name := hashOf(node)
+			above = append(above, name[:]...)
+		}
+		if list = above; len(list) == hashSize {
+			return Hash(list)
+		}
+	}
+}
+
+// recorder is a Renewed that records what is done to it.
+type recorder struct {
+	mu      sync.Mutex
+	calls   int
+	written map[int64][]byte
+	touched Extents
+}
+
+func (r *recorder) record(off, length int64, data []byte) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.calls++
+	r.touched = r.touched.Join(Extents{{off, off + length}})
+	if data != nil {
+		r.written[off] = bytes.Clone(data)
+	}
+}
+
+func (r *recorder) WriteAt(p []byte, off int64) (int, error) {
+	r.record(off, int64(len(p)), p)
+	return len(p), nil
+}
+func (r *recorder) Punch(off, length int64) error         { r.record(off, length, nil); return nil }
+func (r *recorder) Has(int64, int64) (bool, error)        { return false, nil }
+func (r *recorder) ReadAt(p []byte, _ int64) (int, error) { clear(p); return len(p), nil }
+
+// check fails unless exactly the disk's content was written and the rest was punched.
+func (r *recorder) check(t *testing.T, d sparseDisk) {
+	t.Helper()
+	names := map[int64]Hash{}
+	for off, data := range r.written {
+		for block := range slices.Chunk(data, int(d.block)) {
+			names[off/d.block], off = hashOf(block), off+d.block
+		}
+	}
+	if !maps.Equal(names, d.names()) || !slices.Equal(r.touched, Extents{{0, d.size}}) {
+		t.Fatalf("%d blocks were written, want %d; %v of %d bytes were written or punched", len(names), len(d.names()), r.touched, d.size)
+	}
+}
+
+// storeDisk stores a disk and opens it again. A careful writer distrusts the parent's blocks.
+func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d Source, changed Extents, careful bool) (*Snapshot, *Stream) {
+	t.Helper()
+	w := got(r.Begin(t.Context(), parent))(t)
+	w.careful = careful
+	must(t, w.Stream(t.Context(), "disk", size, d, changed))
+	s := got(w.Commit(t.Context(), Description{}))(t)
+	return &s, got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
+}
+
+// nearBoundary returns a block number below limit, usually next to the boundary of a node.
+func nearBoundary(random *rand.Rand, limit int64) int64 {
+	width := span(random.IntN(3))
+	return min(max(random.Int64N(limit/width+1)*width+random.Int64N(3)-1, 0), limit-1)
+}
+
+// mutate writes, discards and resizes at random. It returns the new disk and what has changed.
+func mutate(random *rand.Rand, old sparseDisk) (sparseDisk, Extents) {
+	d, changed := sparseDisk{old.size, old.block, maps.Clone(old.blocks)}, Extents{}
+	if d.size == 0 || random.IntN(3) == 0 {
+		d.size = (nearBoundary(random, 3*span(1+random.IntN(2)))+1)*d.block - random.Int64N(2)*512
+		maps.DeleteFunc(d.blocks, func(i int64, _ []byte) bool { return i*d.block >= d.size })
+	}
+	count := (d.size + d.block - 1) / d.block
+	if random.IntN(3) == 0 {
+		a, b := nearBoundary(random, count), nearBoundary(random, count)
+		first, end := min(a, b), max(a, b)+1
+		maps.DeleteFunc(d.blocks, func(i int64, _ []byte) bool { return first <= i && i < end })
+		changed = changed.Join(Extents{{first * d.block, end * d.block}})
+	}
+	for range random.IntN(5) {
+		i := nearBoundary(random, count)
+		d.blocks[i] = make([]byte, d.block) // allocated, and possibly all zeroes
+		copy(d.blocks[i], noise(random.Uint64(), random.IntN(3)*8))
+		changed = changed.Join(Extents{{i * d.block, (i + 1) * d.block}})
+	}
+	return d, changed
+}
+
+// plainChanged compares two disks block by block.
+func plainChanged(a, b sparseDisk) (changed Extents) {
+	one, two, shorter := a.names(), b.names(), min(a.size, b.size)
+	for i := int64(0); i*a.block < shorter; i++ {
+		if one[i] != two[i] {
+			changed = changed.add(i*a.block, min((i+1)*a.block, shorter))
+		}
+	}
+	if a.size != b.size {
+		changed = changed.Join(Extents{{shorter / a.block * a.block, max(a.size, b.size)}})
+	}
+	return changed
+}
+
+// plainHoles looks at every lowest node.
+func plainHoles(d sparseDisk) (holes Extents) {
+	used, width := map[int64]bool{}, fan*d.block
+	for i := range d.names() {
+		used[i/fan] = true
+	}
+	for i := int64(0); i*width < d.size; i++ {
+		if !used[i] {
+			holes = holes.add(i*width, min((i+1)*width, d.size))
+		}
+	}
+	return holes
+}
+
+// TestSkippingMatchesPlainConstruction checks on random histories of sparse disks that skipping
+// subtrees yields the roots, differences and holes that a visit of every block yields.
+func TestSkippingMatchesPlainConstruction(t *testing.T) {
+	t.Parallel()
+	random := seedtest.New()
+	r, _ := newRepository(t, Options{})
+	other, _ := newRepository(t, Options{})
+	var parent *Snapshot
+	var previous *Stream
+	old := sparseDisk{block: blockSize, blocks: map[int64][]byte{}}
+	for round := range 120 {
+		d, changed := mutate(random, old)
+		source := d
+		if parent != nil && d.size == old.size && random.IntN(2) == 0 {
+			// Like a partial copy of memory, this source has only the blocks that have changed.
+			source.blocks = maps.Clone(d.blocks)
+			maps.DeleteFunc(source.blocks, func(i int64, _ []byte) bool { return !changed.touch(i*d.block, (i+1)*d.block) })
+		} else if random.IntN(5) == 0 {
+			changed = nil
+		}
+		s, stream := storeDisk(t, r, parent, d.size, source, changed, random.IntN(4) == 0)
+		_, copied := storeDisk(t, other, nil, d.size, stream, nil, false)
+		if want := d.plainRoot(); stream.tree.root != want || copied.tree.root != want {
+			t.Fatalf("round %d: the root is %x and its copy's %x, want %x", round, stream.tree.root, copied.tree.root, want)
+		}
+		to := &recorder{written: map[int64][]byte{}}
+		must(t, copied.WriteTo(to, nil))
+		to.check(t, d)
+		if have, want := got(stream.Holes())(t), plainHoles(d); !slices.Equal(have, want) {
+			t.Fatalf("round %d: the holes are %v, want %v", round, have, want)
+		}
+		if previous != nil {
+			if have, want := got(stream.Changed(previous))(t), plainChanged(d, old); !slices.Equal(have, want) {
+				t.Fatalf("round %d: %v have changed, want %v", round, have, want)
+			}
+		}
+		parent, previous, old = s, stream, d
+	}
+}
+
+// TestHolesCostNothing uses the largest stream that the format allows, which has 2^34 blocks.
+// A tree remembers every node that was looked into, so the cached nodes count the work.
+func TestHolesCostNothing(t *testing.T) {
+	t.Parallel()
+	r, _ := newRepository(t, Options{})
+	other, _ := newRepository(t, Options{})
+	d := sparseDisk{mostStream, blockSize, map[int64][]byte{}}
+	for _, i := range []int64{0, 1<<33 + 77, mostStream/blockSize - 1} {
+		d.blocks[i] = noise(uint64(i), blockSize)
+	}
+	first, before := storeDisk(t, r, nil, d.size, d, nil, false)
+	d.blocks[1<<20] = noise(5, blockSize)
+	written := Extents{{1 << 20 * blockSize, (1<<20 + 1) * blockSize}}
+	_, stream := storeDisk(t, r, first, d.size, d, written, false)
+	_, careful := storeDisk(t, r, first, d.size, d, written, true)
+	_, trimmed := storeDisk(t, r, first, d.size, d, Extents{{0, d.size}}, false)
+	_, copied := storeDisk(t, other, nil, d.size, stream, nil, false)
+	for _, s := range []*Stream{careful, trimmed, copied} {
+		if s.tree.root != stream.tree.root {
+			t.Errorf("the root is %x, want %x", s.tree.root, stream.tree.root)
+		}
+	}
+	if changed := got(stream.Changed(before))(t); !slices.Equal(changed, written) {
+		t.Errorf("%v have changed, want %v", changed, written)
+	}
+	if holes := got(stream.Holes())(t); len(holes) != len(d.blocks)-1 {
+		t.Errorf("the holes are %v", holes)
+	}
+	for _, write := range []func(*recorder) error{
+		func(to *recorder) error { return stream.WriteTo(to, nil) },
+		func(to *recorder) error { return stream.Renew(to, nil) },
+	} {
+		to := &recorder{written: map[int64][]byte{}}
+		must(t, write(to))
+		if to.check(t, d); to.calls > 4*len(d.blocks) {
+			t.Errorf("%d blocks took %d writes and punches", len(d.blocks), to.calls)
+		}
+	}
+	if visited := len(stream.tree.nodes); visited > len(d.blocks)*len(stream.tree.levels) {
+		t.Errorf("%d nodes were visited for %d blocks", visited, len(d.blocks))
+	}
+}
+
+// TestUnchangedSubtreeIsNotVisited takes over the parent's root, for which no node is read.
+func TestUnchangedSubtreeIsNotVisited(t *testing.T) {
+	t.Parallel()
+	r, _ := newRepository(t, Options{})
+	d := sparseDisk{2<<40 + 512, blockSize, map[int64][]byte{7: noise(1, blockSize), 1 << 24: noise(2, blockSize)}}
+	_, old := storeDisk(t, r, nil, d.size, d, nil, false)
+	w := got(r.Begin(t.Context(), nil))(t)
+	defer func() { must(t, w.Abort()) }()
+	c := &cutter{w: w, ctx: t.Context(), block: blockSize, size: d.size, changed: Extents{}, old: old.tree, tree: newBuilder(d.size, blockSize, nil)}
+	must(t, c.subtree(len(old.tree.levels)-1, 0))
+	if root := got(c.tree.root())(t); root != old.tree.root || len(old.tree.nodes) != 0 {
+		t.Errorf("the root is %x, want %x; %d nodes were visited", root, old.tree.root, len(old.tree.nodes))
+	}
+}
