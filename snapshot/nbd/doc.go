@@ -1,6 +1,8 @@
 // Package nbd speaks the part of the Network Block Device protocol that QEMU
-// uses: a server (newstyle, fixed; simple replies) whose exports are Devices,
-// and a client that reads an export sparsely (structured replies).
+// uses: a server (newstyle, fixed) whose exports are Devices, and a client that
+// reads an export sparsely (structured replies). The server sends simple
+// replies. If all its Devices are Sparse, it also offers structured replies and
+// block status.
 //
 // It knows bytes, offsets and the protocol. It must not know guests, replicas,
 // links or why a device answers late.

@@ -16,8 +16,8 @@ const negotiationTime = 10 * time.Second
 const maxOptions = 64
 
 // negotiate does the handshake. A nil export without error is a client that
-// said goodbye.
-func (s *Server) negotiate(conn net.Conn) (*served, error) {
+// said goodbye. negotiate records in agreed which extensions the client selects.
+func (s *Server) negotiate(conn net.Conn, agreed *extensions) (*served, error) {
 	if err := conn.SetDeadline(time.Now().Add(negotiationTime)); err != nil {
 		return nil, fmt.Errorf("nbd handshake: %w", err)
 	}
@@ -43,7 +43,7 @@ func (s *Server) negotiate(conn net.Conn) (*served, error) {
 		if err != nil {
 			return nil, err
 		}
-		export, done, err := s.answer(conn, option, body, flags&flagNoZeroes != 0)
+		export, done, err := s.answer(conn, option, body, flags&flagNoZeroes != 0, agreed)
 		if err != nil || done {
 			if err == nil {
 				err = conn.SetDeadline(time.Time{})
@@ -77,7 +77,7 @@ func readOption(from io.Reader) (option uint32, body []byte, err error) {
 }
 
 // answer replies to one option; done means the handshake is over.
-func (s *Server) answer(to io.Writer, option uint32, body []byte, noZeroes bool) (export *served, done bool, err error) {
+func (s *Server) answer(to io.Writer, option uint32, body []byte, noZeroes bool, agreed *extensions) (export *served, done bool, err error) {
 	switch option {
 	case optGo, optInfo:
 		info, err := parseInfoRequest(body)
@@ -114,6 +114,10 @@ func (s *Server) answer(to io.Writer, option uint32, body []byte, noZeroes bool)
 		return nil, true, nil
 	case optList:
 		return nil, false, s.list(to, body)
+	case optStructured, optListMeta, optSetMeta:
+		if s.sparse {
+			return nil, false, s.extend(to, option, body, agreed)
+		}
 	}
 	return nil, false, reply(to, option, repErrUnsup, nil)
 }

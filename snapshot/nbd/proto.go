@@ -29,6 +29,7 @@ const (
 	optInfo        = 6
 	optGo          = 7
 	optStructured  = 8
+	optListMeta    = 9
 	optSetMeta     = 10
 	repAck         = 1
 	repServer      = 2
@@ -62,6 +63,7 @@ const (
 
 	cmdFlagFUA      = 1 << 0
 	cmdFlagNoHole   = 1 << 1
+	cmdFlagReqOne   = 1 << 3
 	cmdFlagFastZero = 1 << 4
 
 	chunkNone        = 0
@@ -69,6 +71,7 @@ const (
 	chunkOffsetHole  = 2
 	chunkBlockStatus = 5
 	chunkErrBit      = 1 << 15
+	chunkError       = chunkErrBit + 1
 	chunkFlagDone    = 1
 
 	stateHole = 1 << 0
@@ -143,11 +146,13 @@ func (r request) check(size int64) syscall.Errno {
 	case cmdRead, cmdWrite, cmdFlush, cmdTrim:
 	case cmdWriteZeroes:
 		allowed |= cmdFlagNoHole | cmdFlagFastZero
+	case cmdBlockStatus:
+		allowed = cmdFlagReqOne
 	default:
 		return syscall.EINVAL
 	}
 	switch {
-	case r.flags&^allowed != 0:
+	case r.flags&^allowed != 0, r.kind == cmdBlockStatus && r.length == 0:
 		return syscall.EINVAL
 	case r.kind == cmdFlush:
 		if r.offset != 0 || r.length != 0 {
@@ -156,7 +161,7 @@ func (r request) check(size int64) syscall.Errno {
 	case r.kind == cmdRead && r.length > maxRequest:
 		return syscall.EOVERFLOW
 	case r.offset > uint64(size) || uint64(r.length) > uint64(size)-r.offset:
-		if r.kind == cmdRead || r.kind == cmdTrim {
+		if r.kind == cmdRead || r.kind == cmdTrim || r.kind == cmdBlockStatus {
 			return syscall.EINVAL
 		}
 		return syscall.ENOSPC

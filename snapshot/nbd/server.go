@@ -43,6 +43,7 @@ type Export struct {
 type Server struct {
 	log     *slog.Logger
 	exports map[string]*served
+	sparse  bool // every Device is Sparse
 }
 
 type served struct {
@@ -55,9 +56,12 @@ type served struct {
 
 // NewServer makes a server of the given exports.
 func NewServer(exports map[string]Export, log *slog.Logger) *Server {
-	s := &Server{log: log, exports: make(map[string]*served, len(exports))}
+	s := &Server{log: log, exports: make(map[string]*served, len(exports)), sparse: true}
 	for name, export := range exports {
 		s.exports[name] = &served{Export: export}
+		if _, ok := export.Device.(Sparse); !ok {
+			s.sparse = false
+		}
 	}
 	return s
 }
@@ -103,7 +107,8 @@ func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	export, err := s.negotiate(conn)
+	var agreed extensions
+	export, err := s.negotiate(conn, &agreed)
 	if err != nil || export == nil {
 		return err
 	}
@@ -114,7 +119,7 @@ func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 	if export.Connected != nil {
 		export.Connected()
 	}
-	return transmit(conn, export)
+	return transmit(conn, export, agreed)
 }
 
 // enter ends the export's connection in transmission and waits for its turn.

@@ -24,6 +24,7 @@ const (
 type transmission struct {
 	conn    net.Conn
 	export  *served
+	agreed  extensions
 	starter Starter // nil: the Device is none
 	room    room
 	out     replies
@@ -32,9 +33,9 @@ type transmission struct {
 
 // transmit serves requests until the client disconnects or the connection
 // fails, then waits for those under way.
-func transmit(conn net.Conn, export *served) error {
+func transmit(conn net.Conn, export *served, agreed extensions) error {
 	conn = prompt.New(conn)
-	t := &transmission{conn: conn, export: export, out: replies{conn: conn}}
+	t := &transmission{conn: conn, export: export, agreed: agreed, out: replies{conn: conn}}
 	t.starter, _ = export.Device.(Starter)
 	t.room.init()
 	defer t.tasks.Wait()
@@ -93,23 +94,38 @@ func (t *transmission) accept(r request, in *bufio.Reader) error {
 // the connection, which the reading side notices.
 func (t *transmission) run(r request, buf []byte) {
 	number := uint32(r.check(t.export.Device.Size()))
+	var data []byte
 	if number == 0 {
-		err := t.execute(r, buf)
+		var err error
+		if r.kind == cmdBlockStatus {
+			data, err = t.blockStatus(r)
+		} else {
+			err = t.execute(r, buf)
+		}
 		if errors.Is(err, ErrHangup) {
 			t.conn.Close()
 			return
 		}
 		number = errno(err)
 	}
-	var data []byte
 	if r.kind == cmdRead && number == 0 {
 		data = buf
 	}
 	t.answer(r, number, data)
 }
 
+// answer sends the reply to a request. data must be empty if number is an error.
 func (t *transmission) answer(r request, number uint32, data []byte) {
-	if err := t.out.send(r.handle, number, data); err != nil {
+	var space [maxReplyHeader]byte
+	header := space[:0]
+	if t.agreed.structured && (r.kind == cmdRead || r.kind == cmdBlockStatus) {
+		header = appendChunkHeader(header, r, number, len(data))
+	} else {
+		header = binary.BigEndian.AppendUint32(header, magicSimple)
+		header = binary.BigEndian.AppendUint32(header, number)
+		header = binary.BigEndian.AppendUint64(header, r.handle)
+	}
+	if err := t.out.send(header, data); err != nil {
 		t.conn.Close()
 	}
 }
@@ -143,7 +159,7 @@ func (t *transmission) execute(r request, buf []byte) error {
 	return err
 }
 
-// replies writes simple replies. Those that come while one is being written
+// replies writes replies. Those that come while one is being written
 // leave together.
 type replies struct {
 	conn net.Conn
@@ -156,7 +172,7 @@ type replies struct {
 	err     error
 }
 
-func (o *replies) send(handle uint64, number uint32, data []byte) error {
+func (o *replies) send(header, data []byte) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.idle.L == nil {
@@ -167,9 +183,7 @@ func (o *replies) send(handle uint64, number uint32, data []byte) error {
 			o.idle.Wait()
 		}
 	}
-	o.pending = binary.BigEndian.AppendUint32(o.pending, magicSimple)
-	o.pending = binary.BigEndian.AppendUint32(o.pending, number)
-	o.pending = binary.BigEndian.AppendUint64(o.pending, handle)
+	o.pending = append(o.pending, header...)
 	if o.writing {
 		return o.err
 	}
