@@ -101,9 +101,18 @@ func Write(ctx context.Context, out io.Writer, d Disk, size int64, id uint32, te
 		return w.at, err
 	}
 	directory := make([]uint32, (size+table*grain-1)/(table*grain))
-	for i := range directory {
-		from := int64(i) * table * grain
-		places, err := writeGrains(ctx, w, d, from, min(from+table*grain, size))
+	for next := int64(0); next < size; {
+		start, _, err := d.Data(next)
+		if errors.Is(err, io.EOF) || err == nil && start >= size {
+			break
+		}
+		if err != nil {
+			return w.at, err
+		}
+		i := max(next, start) / (table * grain) // the tables before it are empty, and are not written
+		from := i * table * grain
+		next = min(from+table*grain, size)
+		places, err := writeGrains(ctx, w, d, from, next)
 		if err != nil {
 			return w.at, err
 		}
@@ -116,8 +125,9 @@ func Write(ctx context.Context, out io.Writer, d Disk, size int64, id uint32, te
 				return w.at, err
 			}
 		}
-		tell(min(from+table*grain, size))
+		tell(next)
 	}
+	tell(size)
 	if err := w.mark(markDirectory, uint64(len(directory)*4+sector-1)/sector); err != nil {
 		return w.at, err
 	}

@@ -61,3 +61,27 @@ func TestWrite(t *testing.T) {
 		}
 	}
 }
+
+// lastGrain is a disk whose only data is its last grain. It counts the calls of Data.
+type lastGrain struct {
+	size  int64
+	calls *int
+}
+
+func (d lastGrain) ReadAt(p []byte, _ int64) (int, error) {
+	p[0] = 1
+	return len(p), nil
+}
+
+func (d lastGrain) Data(from int64) (start, end int64, err error) {
+	*d.calls++
+	return max(from, d.size-grain), d.size, nil
+}
+
+func TestWriteSkipsEmptyTables(t *testing.T) {
+	d := lastGrain{2 << 40, new(int)}
+	written, err := Write(t.Context(), io.Discard, d, d.size, 7, func(int64) {})
+	if err != nil || written > 1<<20 || *d.calls > 2 {
+		t.Errorf("%d bytes were written after %d searches for data: %v", written, *d.calls, err)
+	}
+}
