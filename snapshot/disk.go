@@ -146,14 +146,7 @@ func (d *shownDisk) Data(from int64) (run repository.Extent, err error) {
 			run, err = data(s.View, from)
 			return err
 		}
-		// What the guest overwrites with zeroes in between is in Old by then.
-		if run, err = data(s.Now, from); err != nil {
-			return err
-		}
-		old, err := data(s.Old, from)
-		if old.End != 0 && (run.End == 0 || old.Start < run.Start) {
-			run = old
-		}
+		run, err = dataInEither(s.Now, s.Old, from)
 		return err
 	})
 	switch {
@@ -165,14 +158,48 @@ func (d *shownDisk) Data(from int64) (run repository.Extent, err error) {
 	return run, nil
 }
 
-// mostAsked is how much of a disk is asked about at once.
-const mostAsked = 1 << 30
+// A search for data asks about firstWindow bytes of a disk. While it finds only holes, it
+// continues in steps of holeWindow, which is close to the limit of an NBD request's length.
+const (
+	firstWindow = 1 << 30
+	holeWindow  = 4<<30 - 2<<20
+)
 
-// data is the first run at or after from that may be other than zero; the zero Extent: there
-// is none.
+// dataInEither returns the first run at or after from that may be other than zero in now or in old,
+// or the zero Extent. It searches both window by window: old is mostly empty, and searching it to
+// its end for every run of now would cost the number of runs times the disk's size.
+func dataInEither(now, old *nbd.Client, from int64) (repository.Extent, error) {
+	for end := from + firstWindow; from < max(now.Size(), old.Size()); from, end = end, end+holeWindow {
+		run, err := dataBefore(now, from, end)
+		if err != nil {
+			return run, err
+		}
+		// What the guest overwrites with zeroes between the two queries is in old by then.
+		earlier, err := dataBefore(old, from, end)
+		if earlier.End != 0 && (run.End == 0 || earlier.Start < run.Start) {
+			run = earlier
+		}
+		if err != nil || run.End != 0 {
+			return run, err
+		}
+	}
+	return repository.Extent{}, nil
+}
+
+// data returns the first run at or after from that may be other than zero, or the zero Extent if
+// there is none.
 func data(client *nbd.Client, from int64) (run repository.Extent, err error) {
-	for at := from; at < client.Size(); {
-		extents, err := client.Extents(at, min(mostAsked, client.Size()-at))
+	for end := from + firstWindow; from < client.Size() && run.End == 0 && err == nil; from, end = end, end+holeWindow {
+		run, err = dataBefore(client, from, end)
+	}
+	return run, err
+}
+
+// dataBefore is data for one window, which ends before end.
+func dataBefore(client *nbd.Client, from, end int64) (run repository.Extent, err error) {
+	end = min(end, client.Size())
+	for at := from; at < end; {
+		extents, err := client.Extents(at, end-at)
 		if errors.Is(err, nbd.ErrNotSupported) {
 			return repository.Extent{Start: from, End: client.Size()}, nil
 		}

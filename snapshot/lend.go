@@ -43,6 +43,8 @@ const (
 	readMost  = 16 * time.Minute
 )
 
+var _ nbd.Sparse = (*Loan)(nil)
+
 var errSilent = errors.New("it does not answer")
 
 // Lend makes the disk one to be served until ctx ends.
@@ -56,6 +58,37 @@ func (l *Loan) Size() int64 { return l.Disk.Size }
 
 // ReadAt implements nbd.Device.
 func (l *Loan) ReadAt(p []byte, off int64) (int, error) {
+	err := l.retry(func(stream *repository.Stream) error {
+		n, err := stream.ReadAt(p, off)
+		if errors.Is(err, io.EOF) { // what is behind the end is empty
+			clear(p[n:])
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// Data implements nbd.Sparse. It waits for the snapshot as a read does.
+func (l *Loan) Data(from int64) (start, end int64, err error) {
+	var run repository.Extent
+	err = l.retry(func(stream *repository.Stream) (err error) {
+		if run, err = stream.Data(from); errors.Is(err, io.EOF) {
+			return nil
+		}
+		return err
+	})
+	if err == nil && run.End == 0 {
+		err = io.EOF
+	}
+	return run.Start, run.End, err
+}
+
+// retry calls read until it succeeds. It returns nbd.ErrHangup if the loan ends first.
+func (l *Loan) retry(read func(*repository.Stream) error) error {
 	answered, counted := false, false // under l.mu
 	long := time.AfterFunc(longWait, func() {
 		l.mu.Lock()
@@ -74,9 +107,9 @@ func (l *Loan) ReadAt(p []byte, off int64) (int, error) {
 	}()
 	for bound := readBound; ; {
 		began := time.Now()
-		err := l.try(p, off, bound)
+		err := l.try(read, bound)
 		if err == nil {
-			return len(p), nil
+			return nil
 		}
 		if time.Since(began) >= bound {
 			bound = min(2*bound, readMost)
@@ -87,12 +120,12 @@ func (l *Loan) ReadAt(p []byte, off int64) (int, error) {
 		select {
 		case <-time.After(retryRead):
 		case <-l.life.Done():
-			return 0, nbd.ErrHangup
+			return nbd.ErrHangup
 		}
 	}
 }
 
-func (l *Loan) try(p []byte, off int64, bound time.Duration) error {
+func (l *Loan) try(read func(*repository.Stream) error, bound time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(l.life, bound, errSilent)
 	defer cancel()
 	l.mu.Lock()
@@ -110,12 +143,7 @@ func (l *Loan) try(p []byte, off int64, bound time.Duration) error {
 		l.stream = stream
 		l.mu.Unlock()
 	}
-	n, err := stream.With(ctx).ReadAt(p, off)
-	if errors.Is(err, io.EOF) { // what is behind the end is empty
-		clear(p[n:])
-		return nil
-	}
-	return err
+	return read(stream.With(ctx))
 }
 
 // wait counts the reads that have waited for long. It is called with l.mu held.

@@ -137,20 +137,6 @@ func (s *Shelf) find(ctx context.Context, vm, id string) *repository.Snapshot {
 	return nil
 }
 
-// extent is how much a source has, without its holes.
-func extent(source repository.Source) (bytes int64, err error) {
-	for at := int64(0); ; {
-		run, err := source.Data(at)
-		if errors.Is(err, io.EOF) {
-			return bytes, nil
-		}
-		if err != nil {
-			return bytes, err
-		}
-		bytes, at = bytes+run.End-run.Start, run.End
-	}
-}
-
 // putContent writes all of a snapshot, and says how much that is.
 func (s *Shelf) putContent(ctx context.Context, w *repository.Writer, t Taking, earlier string) (bytes int64, err error) {
 	ctx, fail := context.WithCancelCause(ctx)
@@ -171,7 +157,7 @@ func (s *Shelf) putContent(ctx context.Context, w *repository.Writer, t Taking, 
 		if err := w.Scattered(ctx, memoryPart, t.Memory.Size(), plainSource{t.Memory}, copied(t.Memory)); err != nil {
 			return bytes, err
 		}
-		if bytes, err = extent(plainSource{t.Memory}); err != nil {
+		if _, bytes, err = scan(plainSource{t.Memory}); err != nil {
 			return bytes, err
 		}
 	}
@@ -187,9 +173,9 @@ func (s *Shelf) putContent(ctx context.Context, w *repository.Writer, t Taking, 
 				changed = known
 			}
 		}
-		has, err := extent(disk)
+		scanned, has, err := scan(disk)
 		if err == nil {
-			err = w.Stream(ctx, diskPart+d.Name, d.Size, disk, changed)
+			err = w.Stream(ctx, diskPart+d.Name, d.Size, scanned, changed)
 		}
 		if err = errors.Join(err, shown.close()); err != nil {
 			return bytes, err

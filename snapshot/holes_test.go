@@ -1,0 +1,96 @@
+package snapshot
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"vmctl/snapshot/nbd"
+	"vmctl/snapshot/repository"
+)
+
+// dialExport serves an export until the test ends, and connects to it.
+func dialExport(t *testing.T, export nbd.Export) *nbd.Client {
+	t.Helper()
+	socket := filepath.Join(t.TempDir(), "s")
+	listener, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	t.Cleanup(serving.Wait)
+	server := nbd.NewServer(map[string]nbd.Export{"d": export}, slog.New(slog.DiscardHandler))
+	serving.Go(func() { _ = server.Serve(t.Context(), listener) })
+	client, err := nbd.Dial(t.Context(), socket, "d")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { client.Close() })
+	return client
+}
+
+// allocated is an export of 64 GiB that only reports where it has data, and counts the queries.
+type allocated struct {
+	nbd.Device
+	runs    repository.Extents
+	queries atomic.Int64
+}
+
+func (*allocated) Size() int64 { return 64 << 30 }
+
+func (a *allocated) Data(from int64) (start, end int64, err error) {
+	a.queries.Add(1)
+	for _, run := range a.runs {
+		if from < run.End {
+			return run.Start, run.End, nil
+		}
+	}
+	return 0, 0, io.EOF
+}
+
+// TestOverwrittenBlocksAreSearchedOnce finds the data of a running guest's disk without searching
+// the whole image of overwritten blocks again for every run.
+func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
+	now, old := &allocated{}, &allocated{runs: repository.Extents{{Start: 60<<30 + 8192, End: 60<<30 + 12288}}}
+	for i := range int64(32) {
+		now.runs = append(now.runs, repository.Extent{Start: i << 31, End: i<<31 + 4096})
+	}
+	shown := Shown{Now: dialExport(t, nbd.Export{Device: now}), Old: dialExport(t, nbd.Export{Device: old})}
+	shown.View = shown.Now
+	disk := &shownDisk{ctx: t.Context(), shown: shown}
+	var found repository.Extents
+	run, err := disk.Data(0)
+	for ; err == nil; run, err = disk.Data(run.End) {
+		found = append(found, run)
+	}
+	if want := now.runs.Join(old.runs); !errors.Is(err, io.EOF) || !slices.Equal(found, want) {
+		t.Errorf("the data is at %v, want %v: %v", found, want, err)
+	}
+	if queries := old.queries.Load(); queries > 3*int64(len(found)) {
+		t.Errorf("%d runs took %d queries", len(found), queries)
+	}
+}
+
+func TestLoanReportsHoles(t *testing.T) {
+	l := &lent{t: t, place: filepath.Join(t.TempDir(), "place"), content: make([]byte, size)}
+	l.content[20<<20] = 1
+	shelf, err := NewLocal(l.place).Shelf(t.Context())
+	l.must(err)
+	l.keepIn(shelf.repository)
+	loan := &Loan{Disk: Disk{"disk0", size}, Key: l.key, Waits: func(error) {}, Shelf: func(context.Context) (*Shelf, error) { return shelf, nil }}
+	have, err := dialExport(t, loan.Lend(t.Context())).Extents(0, size)
+	want := []nbd.Extent{{Length: 20 << 20, Zero: true}, {Length: 64 << 10}, {Length: size - 20<<20 - 64<<10, Zero: true}}
+	if err != nil || !slices.Equal(have, want) {
+		t.Errorf("the block status is %v, want %v: %v", have, want, err)
+	}
+	if data, err := shelf.DataSize(t.Context(), l.key, "disk0"); err != nil || data != 64<<10 {
+		t.Errorf("the disk has %d bytes of data: %v", data, err)
+	}
+}
