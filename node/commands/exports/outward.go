@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -37,7 +38,7 @@ type leaving struct {
 	from *snapshot.Shelf
 	one  snapshot.Snapshot
 	said *pace
-	past int64 // bytes of the disks that are written
+	read atomic.Int64 // bytes of data that were read for VMDKs
 }
 
 // exportForeign writes a guest, or one of its disks, as other hypervisors have them.
@@ -119,10 +120,16 @@ func (e *Exports) leave(ctx context.Context, g *guest.Guest, o api.ExportOptions
 	}
 	work.SnapshotWork, work.Guest = api.SnapshotWork{VM: g.Name(), Snapshot: one.Name, Phase: api.ExportWriting}, view(one)
 	work.Guest.Memory, work.Warnings = false, leftBehind(one.Spec)
-	for _, d := range one.Disks {
-		if o.Disk == "" || o.Disk == d.Name {
-			work.TotalBytes += d.Size
+	for i, d := range one.Disks {
+		onBoard := i < len(one.Spec.Disks) && one.Spec.Disks[i].OnBoard()
+		if onBoard || o.Disk != "" && o.Disk != d.Name {
+			continue
 		}
+		size, err := from.DataSize(ctx, one.Key, d.Name)
+		if err != nil {
+			return nil, work, nil, errors.Join(err, drop())
+		}
+		work.TotalBytes += size
 	}
 	tell(work)
 	return &leaving{Exports: e, name: g.Name(), from: from, one: one, said: newPace(tell, work, api.ExportWriting)}, work, drop, nil
@@ -170,13 +177,25 @@ func oneDisk(g *guest.Guest, name string) (string, error) {
 		WithHint("Say which: --disk %s. An OVA takes all of them.", names[0])
 }
 
-// content is a disk of a snapshot as it is read for a VMDK.
+// content is a disk of a snapshot that reports its holes.
 type content struct{ *repository.Stream }
 
-// Data implements vmdk.Disk.
+// Data implements vmdk.Disk and nbd.Sparse.
 func (c content) Data(from int64) (start, end int64, err error) {
 	run, err := c.Stream.Data(from)
 	return run.Start, run.End, err
+}
+
+// counted is content that adds up the bytes that are read from it.
+type counted struct {
+	content
+	read *atomic.Int64
+}
+
+func (c counted) ReadAt(p []byte, off int64) (int, error) {
+	n, err := c.content.ReadAt(p, off)
+	c.read.Add(int64(n))
+	return n, err
 }
 
 func (l *leaving) vmdk(ctx context.Context, name string, to io.Writer) (int64, error) {
@@ -184,9 +203,8 @@ func (l *leaving) vmdk(ctx context.Context, name string, to io.Writer) (int64, e
 	if err != nil {
 		return 0, err
 	}
-	written, err := vmdk.Write(ctx, to, content{stream}, stream.Size(), crc32.ChecksumIEEE([]byte(l.one.ID+name)), func(done int64) { l.said.bytes(l.past + done) })
-	l.past += stream.Size()
-	return written, err
+	id := crc32.ChecksumIEEE([]byte(l.one.ID + name))
+	return vmdk.Write(ctx, to, counted{content{stream}, &l.read}, stream.Size(), id, func(int64) { l.said.bytes(l.read.Load()) })
 }
 
 func (l *leaving) ova(ctx context.Context, file *os.File) error {
@@ -207,7 +225,9 @@ func (l *leaving) ova(ctx context.Context, file *os.File) error {
 }
 
 // shown is a disk of a snapshot as qemu-img reads it.
-type shown struct{ *repository.Stream }
+type shown struct{ content }
+
+var _ nbd.Sparse = shown{}
 
 func (s shown) ReadAt(p []byte, off int64) (int, error) {
 	n, err := s.Stream.ReadAt(p, off)
@@ -240,9 +260,9 @@ func (l *leaving) convert(ctx context.Context, name, format, path string) error 
 	serving, stop := context.WithCancel(ctx)
 	served := make(chan error, 1)
 	go func() {
-		served <- nbd.NewServer(map[string]nbd.Export{"": {Device: shown{stream}, ReadOnly: true}}, l.Commands.Log).Serve(serving, listener)
+		served <- nbd.NewServer(map[string]nbd.Export{"": {Device: shown{content{stream}}, ReadOnly: true}}, l.Commands.Log).Serve(serving, listener)
 	}()
-	err = (media.Tool{Path: l.Commands.Host.QEMUImg}).Save(ctx, socket, format, path, func(part float64) { l.said.bytes(int64(part * float64(stream.Size()))) })
+	err = (media.Tool{Path: l.Commands.Host.QEMUImg}).Save(ctx, socket, format, path, func(part float64) { l.said.bytes(int64(part * float64(l.said.work.TotalBytes))) })
 	stop()
 	<-served // that it was ended is no failure
 	return err
@@ -306,7 +326,7 @@ func (l *leaving) device(ctx context.Context, name string, to *media.Device) err
 		return fmt.Errorf("the guest's disk has %v, and that one %v", vm.Size(size), vm.Size(to.Size))
 	}
 	part := make([]byte, 4<<20)
-	for at := int64(0); at < size; {
+	for at, done := int64(0), int64(0); at < size; {
 		run, err := stream.Data(at)
 		if errors.Is(err, io.EOF) {
 			run.Start, run.End, err = size, size, nil
@@ -322,8 +342,8 @@ func (l *leaving) device(ctx context.Context, name string, to *media.Device) err
 			if _, err = stream.ReadAt(piece, at); err == nil || errors.Is(err, io.EOF) {
 				_, err = to.WriteAt(piece, at)
 			}
-			at += int64(len(piece))
-			l.said.bytes(at)
+			at, done = at+int64(len(piece)), done+int64(len(piece))
+			l.said.bytes(done)
 		}
 		if err != nil {
 			return err

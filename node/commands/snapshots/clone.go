@@ -33,9 +33,6 @@ func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, opti
 		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, name).WithHint("Leave --memory out: then the new guest boots.")
 	}
 	work = api.SnapshotWork{VM: options.Name, Snapshot: one.Name, Phase: api.SnapshotRestoring}
-	for _, d := range one.Disks {
-		work.TotalBytes += d.Size
-	}
 	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // what a killed agent leaves of it, the next one removes
 	if err != nil {
 		return work, err

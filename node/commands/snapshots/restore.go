@@ -124,9 +124,6 @@ func restored(now, then vm.Spec) vm.Spec {
 func (s *Snapshots) restore(ctx context.Context, g *guest.Guest, one kept, to placement, resumes bool, work *api.SnapshotWork, tell func(api.SnapshotWork)) error {
 	plan := to.plan
 	plan.Snapshot, plan.Name, plan.From, plan.Memory = one.Key, one.Name, one.From(), resumes
-	for _, d := range one.Disks {
-		work.TotalBytes += d.Size
-	}
 	return g.Protect.Moves.Beside(ctx, to.paths(), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
@@ -165,6 +162,14 @@ func (s *Snapshots) writeDisks(ctx context.Context, one kept, files []records.Mo
 
 // fillDisks writes those of a snapshot to raw files of their sizes, which have only zeroes.
 func (s *Snapshots) fillDisks(ctx context.Context, one kept, files []records.MovedDisk, work *api.SnapshotWork, tell func(api.SnapshotWork)) error {
+	work.TotalBytes = 0
+	for _, d := range one.Disks {
+		size, err := one.shelf.DataSize(ctx, one.Key, d.Name)
+		if err != nil {
+			return err
+		}
+		work.TotalBytes += size
+	}
 	var done atomic.Int64
 	tell(*work)
 	said := *work

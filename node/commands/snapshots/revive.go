@@ -91,9 +91,6 @@ func (s *Snapshots) byID(ctx context.Context, id string) (kept, error) {
 // make makes a guest with the disks of a snapshot. change has the last word about its spec.
 func (s *Snapshots) make(ctx context.Context, one kept, name string, force bool, change func(*vm.Spec), work *api.SnapshotWork, tell func(api.SnapshotWork)) (v api.VM, err error) {
 	*work = api.SnapshotWork{VM: name, Snapshot: one.Name, Phase: api.SnapshotRestoring}
-	for _, d := range one.Disks {
-		work.TotalBytes += d.Size
-	}
 	dir, err := os.MkdirTemp(s.Commands.StateDir, "clone-")
 	if err != nil {
 		return v, err
