@@ -77,6 +77,8 @@ type Source struct {
 	Extents []Extent
 	// Backing is the image that this one is an overlay of, or nil.
 	Backing *Source
+
+	window window // the part of the disk that qemu-img sees
 }
 
 // Files returns the paths of all files that a copy reads, the image itself first.
@@ -110,7 +112,7 @@ func openGraph(s Source) (*graph, error) {
 		g.close()
 		return nil, err
 	}
-	name, _ := json.Marshal(options) // of strings and numbers
+	name, _ := json.Marshal(s.window.options(options)) // of strings and numbers
 	g.name = "json:" + string(name)
 	return g, nil
 }

@@ -2,6 +2,7 @@ package media
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
 
@@ -136,16 +138,21 @@ func (t Tool) Examine(ctx context.Context, s Source) (image Image, err error) {
 	}
 	ctx, cancel := scanContext(ctx, image.Size)
 	defer cancel()
-	var measured struct {
-		Required int64 `json:"required"`
-	}
-	if _, err := t.ask(ctx, s, &measured, "measure", "-U", "--output=json", "-O", "qcow2", sourceArgument); err != nil {
-		return image, err
+	windows, _ := s.windows(ctx)
+	required := int64(0)
+	for _, s.window = range windows {
+		var measured struct {
+			Required int64 `json:"required"`
+		}
+		if _, err := t.ask(ctx, s, &measured, "measure", "-U", "--output=json", "-O", "qcow2", sourceArgument); err != nil {
+			return image, err
+		}
+		required += measured.Required
 	}
 	if s.Format == "vhdx" { // qemu-img does not see its holes
-		measured.Required = min(measured.Required, image.Data)
+		required = min(required, image.Data)
 	}
-	return Image{Size: image.Size, Data: measured.Required}, nil
+	return Image{Size: image.Size, Data: required}, nil
 }
 
 // check checks the top layer of an image. It returns the space that the file takes as Data.
@@ -220,9 +227,28 @@ func (t Tool) Fill(ctx context.Context, s Source, path string, tell func(part fl
 // the file system is full, whatever the image has claimed about its size.
 func (t Tool) Convert(ctx context.Context, s Source, path, format string, tell func(part float64)) error {
 	return disk.KeepReserve(ctx, filepath.Dir(path), func(ctx context.Context) error {
-		_, err := t.confined(ctx, &s, &progress{tell: tell}, "convert", "-p", "-n", "--target-is-zero", "-O", format, sourceArgument, path)
-		return err
+		windows, total := s.windows(ctx)
+		if len(windows) == 1 || !utf8.ValidString(path) { // JSON cannot name such a path
+			return t.convert(ctx, s, path, format, tell)
+		}
+		done := int64(0)
+		for _, s.window = range windows {
+			node := map[string]any{"driver": format, "file": map[string]string{"driver": "file", "filename": path}}
+			target, _ := json.Marshal(s.window.options(node)) // of strings and numbers
+			length := cmp.Or(s.window.length, total-done)
+			report := func(part float64) { tell((float64(done) + part*float64(length)) / float64(total)) }
+			if err := t.convert(ctx, s, "json:"+string(target), "raw", report); err != nil {
+				return err
+			}
+			done += length
+		}
+		return nil
 	})
+}
+
+func (t Tool) convert(ctx context.Context, s Source, target, format string, tell func(part float64)) error {
+	_, err := t.confined(ctx, &s, &progress{tell: tell}, "convert", "-p", "-n", "--target-is-zero", "-O", format, sourceArgument, target)
+	return err
 }
 
 // progress reads what qemu-img says with -p: "    (12.50/100%)", each behind a carriage return.
