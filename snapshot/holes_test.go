@@ -3,9 +3,11 @@ package snapshot
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -92,5 +94,40 @@ func TestLoanReportsHoles(t *testing.T) {
 	}
 	if data, err := shelf.DataSize(t.Context(), l.key, "disk0"); err != nil || data != 64<<10 {
 		t.Errorf("the disk has %d bytes of data: %v", data, err)
+	}
+}
+
+// TestQEMUAnswersLongQueries finds data and dirty clusters behind holes that take several of the
+// longest block status requests.
+func TestQEMUAnswersLongQueries(t *testing.T) {
+	dir := t.TempDir()
+	image := filepath.Join(dir, "disk.qcow2")
+	run := func(program string, args ...string) {
+		t.Helper()
+		if out, err := exec.CommandContext(t.Context(), program, args...).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", program, err, out)
+		}
+	}
+	run("qemu-img", "create", "-f", "qcow2", image, "64G")
+	run("qemu-img", "bitmap", "--add", image, "dirty")
+	var want repository.Extents
+	for _, at := range []int64{4<<30 + 512<<20, 21 << 30, 64<<30 - 64<<10} {
+		run("qemu-io", "-c", fmt.Sprintf("write %d 64k", at), image)
+		want = append(want, repository.Extent{Start: at, End: at + 64<<10})
+	}
+	for name, dial := range map[string]func(socket string) (*nbd.Client, error){
+		"data":  func(socket string) (*nbd.Client, error) { return nbd.Dial(t.Context(), socket, "") },
+		"dirty": func(socket string) (*nbd.Client, error) { return nbd.DialBitmap(t.Context(), socket, "", "dirty") },
+	} {
+		socket := filepath.Join(dir, name)
+		run("qemu-nbd", "--fork", "--read-only", "--bitmap=dirty", "--socket="+socket, image) // it ends with its client
+		client, err := dial(socket)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if found, err := Marked(client); err != nil || !slices.Equal(found, want) {
+			t.Errorf("%s: found %v, want %v: %v", name, found, want, err)
+		}
+		client.Close()
 	}
 }
