@@ -1,0 +1,286 @@
+package ledger
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"vmctl/snapshot/durable"
+)
+
+// Disk is a disk of an activity log.
+type Disk struct {
+	Name string
+	Size int64
+}
+
+// ActivityLog is the durable set of hot extents: those that QEMU may write to without asking.
+// Mark and Touch are safe for concurrent use. One goroutine calls the other methods.
+type ActivityLog struct {
+	ledger *Ledger
+	id     string
+	disks  []Disk
+	first  []int64 // sector of each disk
+	ahead  int64   // extents that a sequential writer gets at once
+	wake   chan struct{}
+
+	syncing sync.Mutex // held while sectors are written; taken before mu
+	file    *durable.File
+
+	mu      sync.Mutex
+	content []byte
+	dirty   map[int64]bool // sectors that differ from the file
+	hot     map[extent]*heat
+	marked  uint64 // counts the batches of new bits
+	synced  uint64 // the last batch that is durable
+	era     uint64 // counts the filters in QEMU
+	armed   bool   // every write passes the filter
+	failure error  // why the log was invalidated
+}
+
+type extent struct {
+	disk  int
+	index int64
+}
+
+type heat struct {
+	batch    uint64
+	era      uint64 // the last one in which the extent was marked or kept
+	used     time.Time
+	unlocked bool // the current filter lets its writes pass
+}
+
+// readAhead is how many extents a sequential writer gets with one sync: 64 MiB.
+const readAhead = 16
+
+// DropActivityLog removes the activity log, durably, before QEMU writes without it.
+func (l *Ledger) DropActivityLog() error {
+	l.mu.Lock()
+	l.LogID = ""
+	l.mu.Unlock()
+	return l.remove(l.logPath())
+}
+
+// NewActivityLog creates an empty log. It counts only after its first EndCooling. limit is the
+// size of the hot set in bytes.
+func (l *Ledger) NewActivityLog(disks []Disk, limit int64) (*ActivityLog, error) {
+	a := &ActivityLog{
+		ledger: l, id: rand.Text(), disks: disks, ahead: min(readAhead, limit/ExtentSize/8),
+		wake: make(chan struct{}, 1), dirty: map[int64]bool{}, hot: map[extent]*heat{},
+	}
+	var err error
+	if a.content, a.first, err = formatLog(a.id, disks); err != nil {
+		return nil, err
+	}
+	if a.file, err = l.place(l.logPath(), a.content); err != nil {
+		return nil, err
+	}
+	return a, nil
+}
+
+// Wake is signaled when extents have become hot, and when the log has failed.
+func (a *ActivityLog) Wake() <-chan struct{} { return a.wake }
+
+func (a *ActivityLog) signal() {
+	select {
+	case a.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Mark makes the extents of a byte range hot, durably. After nil the write may proceed, because
+// the log either covers it or no longer exists.
+func (a *ActivityLog) Mark(disk int, off, length int64) error {
+	first, last := off/ExtentSize, (off+max(length, 1)-1)/ExtentSize
+	now := time.Now()
+	a.mu.Lock()
+	if off%ExtentSize == 0 && a.hot[extent{disk, first - 1}] != nil && a.hot[extent{disk, first}] == nil {
+		last = min(last+a.ahead, (a.disks[disk].Size-1)/ExtentSize)
+	}
+	var batch uint64
+	next := a.marked + 1
+	for index := first; index <= last && a.failure == nil; index++ {
+		e := extent{disk, index}
+		h := a.hot[e]
+		if h == nil {
+			h = &heat{batch: next}
+			a.hot[e], a.marked = h, next
+			a.setBit(e, true)
+		}
+		h.era, h.used, batch = a.era, now, max(batch, h.batch)
+	}
+	durable := batch <= a.synced && a.failure == nil
+	a.mu.Unlock()
+	defer a.signal()
+	if durable {
+		return nil
+	}
+	if err := a.sync(batch); err != nil {
+		return a.invalidate(err)
+	}
+	return nil
+}
+
+// setBit changes the bit of an extent in memory. The caller holds mu.
+func (a *ActivityLog) setBit(e extent, hot bool) {
+	n, bit := a.first[e.disk]+e.index/sectorExtents, e.index%sectorExtents
+	b := &a.content[n*sectorSize+sectorHeader+bit/8]
+	if *b &^= 1 << (bit % 8); hot {
+		*b |= 1 << (bit % 8)
+	}
+	a.dirty[n] = true
+}
+
+// sync writes the changed sectors, unless the batch is durable already. Writes that wait at the
+// same time share one sync.
+func (a *ActivityLog) sync(batch uint64) error {
+	a.syncing.Lock()
+	defer a.syncing.Unlock()
+	a.mu.Lock()
+	if failure := a.failure; failure != nil || batch <= a.synced {
+		a.mu.Unlock()
+		return failure
+	}
+	marked, numbers := a.marked, slices.Sorted(maps.Keys(a.dirty))
+	var sectors []sector
+	for _, n := range numbers {
+		sectors = append(sectors, slices.Clone(a.content[n*sectorSize:][:sectorSize]))
+	}
+	clear(a.dirty)
+	a.mu.Unlock()
+	var err error
+	for i, s := range sectors {
+		s.seal(a.id)
+		if _, err = a.file.WriteAt(s, numbers[i]*sectorSize); err != nil {
+			break
+		}
+	}
+	if err == nil && a.ledger.mutant != unsyncedIntent {
+		err = a.file.SyncData()
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.failure = cmp.Or(a.failure, err); a.failure == nil {
+		a.synced = marked
+	}
+	return a.failure
+}
+
+// invalidate removes a log that no longer covers every write.
+func (a *ActivityLog) invalidate(why error) error {
+	a.mu.Lock()
+	a.failure, a.armed = cmp.Or(a.failure, why), false
+	a.mu.Unlock()
+	a.signal()
+	return a.ledger.DropActivityLog()
+}
+
+// ErrBypassed means that QEMU wrote to a cold extent without asking.
+var ErrBypassed = errors.New("a write has bypassed the activity log")
+
+// Touch records a write that QEMU has mirrored. If its extents are not hot, the filter is
+// broken, and the log is invalidated.
+func (a *ActivityLog) Touch(disk int, off, length int64) error {
+	now, bypassed := time.Now(), false
+	a.mu.Lock()
+	for index := off / ExtentSize; index*ExtentSize < off+length; index++ {
+		if h := a.hot[extent{disk, index}]; h != nil {
+			h.used = now
+		} else {
+			bypassed = a.armed
+		}
+	}
+	a.mu.Unlock()
+	if bypassed {
+		return a.invalidate(ErrBypassed)
+	}
+	return nil
+}
+
+// Err returns why the log was invalidated, or nil.
+func (a *ActivityLog) Err() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.failure
+}
+
+// Hot returns the size of the hot set, and of its part that was not written since a time.
+func (a *ActivityLog) Hot(since time.Time) (all, idle int64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, h := range a.hot {
+		if h.used.Before(since) {
+			idle += ExtentSize
+		}
+	}
+	return int64(len(a.hot)) * ExtentSize, idle
+}
+
+// Unlockable returns, for each disk, the durably hot extents for which the current filter still
+// asks. It returns each extent once for each filter.
+func (a *ActivityLog) Unlockable() []Set {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	sets := make([]Set, len(a.disks))
+	for e, h := range a.hot {
+		if !h.unlocked && h.era == a.era && h.batch <= a.synced {
+			h.unlocked = true
+			sets[e.disk].Add(e.index*ExtentSize, ExtentSize)
+		}
+	}
+	return sets
+}
+
+// BeginCooling selects the extents that stay hot: the most recently used ones, up to keep bytes,
+// that were written since a time. The caller then gives QEMU a new filter, and waits until every
+// write that passed the old one is recorded in the ledger.
+func (a *ActivityLog) BeginCooling(keep int64, since time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.era++
+	all := slices.SortedFunc(maps.Keys(a.hot), func(x, y extent) int {
+		return cmp.Or(a.hot[y].used.Compare(a.hot[x].used), cmp.Compare(y.disk, x.disk), cmp.Compare(y.index, x.index))
+	})
+	for i, e := range all {
+		h := a.hot[e]
+		if h.unlocked = false; int64(i) < keep/ExtentSize && !h.used.Before(since) {
+			h.era = a.era
+		}
+	}
+}
+
+// EndCooling stores the ledger, and then clears the extents that were neither selected nor
+// marked since BeginCooling.
+func (a *ActivityLog) EndCooling() error {
+	l := a.ledger
+	err := l.update(func() bool {
+		first := l.LogID != a.id
+		l.LogID = a.id
+		return first || l.mutant != coolUnsaved
+	})
+	if err != nil {
+		return err
+	}
+	a.mu.Lock()
+	for e, h := range a.hot {
+		if h.era != a.era {
+			delete(a.hot, e)
+			a.setBit(e, false)
+		}
+	}
+	a.marked++
+	batch := a.marked
+	a.armed = a.failure == nil
+	a.mu.Unlock()
+	if err := a.sync(batch); err != nil {
+		return errors.Join(err, a.invalidate(err))
+	}
+	return nil
+}
+
+// Close closes the file, which stays for EndRun. No Mark may be under way.
+func (a *ActivityLog) Close() error { return a.file.Close() }

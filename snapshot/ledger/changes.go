@@ -1,0 +1,176 @@
+package ledger
+
+import (
+	"slices"
+)
+
+// maxSnapshots is how many snapshots a copy tracks: its own and those of the other host.
+const maxSnapshots = 4
+
+// snapshot tracks where the copy may differ from one snapshot. A disk without a map is unknown.
+type snapshot struct {
+	id      string
+	changed Maps
+	pending bool // the snapshot is still being taken
+}
+
+// Changes is the stored and transmitted form of a snapshot's changed blocks.
+type Changes struct {
+	Snapshot string  `msgpack:"snapshot"`
+	Changed  Encoded `msgpack:"changed"`
+}
+
+// addChanged adds chunks to every snapshot that tracks the disk. The caller holds mu.
+func (l *Ledger) addChanged(disk string, s Set) {
+	for _, tracked := range l.snapshots {
+		if _, known := tracked.changed[disk]; known {
+			tracked.changed.union(disk, s)
+		}
+	}
+}
+
+func (l *Ledger) find(id string) int {
+	return slices.IndexFunc(l.snapshots, func(s *snapshot) bool { return s.id == id })
+}
+
+// Track begins to record the changes since a snapshot. Call it before the snapshot's point in
+// time, or add the earlier writes with Keep. Keep or Untrack follows.
+func (l *Ledger) Track(id string, disks []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.verify()
+	l.fold()
+	s := &snapshot{id: id, changed: Maps{}, pending: true}
+	for _, disk := range disks {
+		l.entry(disk)
+		s.changed[disk] = Set{}
+	}
+	l.snapshots = append(l.snapshots, s)
+}
+
+// Keep stores the tracking of a snapshot that is complete, and adds earlier writes to it.
+func (l *Ledger) Keep(id string, earlier Maps) error {
+	l.mu.Lock()
+	tracked := l.find(id) >= 0
+	l.mu.Unlock()
+	if !tracked {
+		return nil
+	}
+	flushed := l.Flush() // a power cut must not take back what the snapshot has read
+	return l.update(func() bool {
+		i := l.find(id)
+		if i < 0 {
+			return false
+		}
+		s := l.snapshots[i]
+		if flushed != nil {
+			l.snapshots = slices.Delete(l.snapshots, i, i+1)
+			return false
+		}
+		for disk := range s.changed {
+			s.changed.union(disk, earlier[disk])
+		}
+		s.pending = false
+		l.trimSnapshots()
+		return true
+	})
+}
+
+// Untrack drops a snapshot that was not completed.
+func (l *Ledger) Untrack(id string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.snapshots = slices.DeleteFunc(l.snapshots, func(s *snapshot) bool { return s.id == id && s.pending })
+}
+
+func (l *Ledger) trimSnapshots() {
+	for excess := len(l.snapshotIDs()) - maxSnapshots; excess > 0; excess-- {
+		i := slices.IndexFunc(l.snapshots, func(s *snapshot) bool { return !s.pending })
+		l.snapshots = slices.Delete(l.snapshots, i, i+1)
+	}
+}
+
+// Snapshots returns the tracked snapshots, the newest first.
+func (l *Ledger) Snapshots() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.snapshotIDs()
+}
+
+func (l *Ledger) snapshotIDs() (ids []string) {
+	for _, s := range slices.Backward(l.snapshots) {
+		if !s.pending {
+			ids = append(ids, s.id)
+		}
+	}
+	return ids
+}
+
+// Changed returns where a disk may differ from a snapshot. For a running guest the caller adds
+// QEMU's dirty bitmap.
+func (l *Ledger) Changed(id, disk string) (changed Set, known bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.verify()
+	l.fold()
+	i := l.find(id)
+	if i < 0 || l.Lossy {
+		return Set{}, false
+	}
+	changed, known = l.snapshots[i].changed[disk]
+	return changed.Clone(), known
+}
+
+// Absorb adds the content of QEMU's dirty bitmaps. A disk that is in disks and has no map in
+// written had no bitmap, and is forgotten. If the writes were not mirrored, they are out of sync.
+func (l *Ledger) Absorb(disks []string, written Maps, mirrored bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, disk := range disks {
+		s, known := written[disk]
+		if !known {
+			l.forget(disk)
+			continue
+		}
+		if l.written.union(disk, s); !mirrored {
+			l.outOfSync.union(disk, s)
+		}
+	}
+}
+
+// exportChanges encodes the complete snapshots that pass a filter, with further chunks added.
+// The caller holds mu.
+func (l *Ledger) exportChanges(wanted func(id string) bool, also Maps) (all []Changes) {
+	for _, s := range l.snapshots {
+		if s.pending || wanted != nil && !wanted(s.id) {
+			continue
+		}
+		changed := Maps{}
+		for disk, set := range s.changed {
+			changed.union(disk, set)
+			changed.union(disk, also[disk])
+		}
+		all = append(all, Changes{s.id, changed.encode()})
+	}
+	return all
+}
+
+// importChanges adds snapshots that are not tracked yet. The caller holds mu.
+func (l *Ledger) importChanges(all []Changes) error {
+	for _, c := range all {
+		changed, err := c.Changed.decode()
+		if err != nil {
+			return err
+		}
+		for disk := range changed {
+			if l.disks[disk] == nil {
+				delete(changed, disk)
+			}
+		}
+		if l.find(c.Snapshot) < 0 {
+			l.snapshots = append(l.snapshots, &snapshot{id: c.Snapshot, changed: changed})
+		}
+	}
+	l.trimSnapshots()
+	return nil
+}

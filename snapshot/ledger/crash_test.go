@@ -1,0 +1,432 @@
+package ledger
+
+import (
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"vmctl/snapshot/durable"
+	"vmctl/snapshot/durable/durabletest"
+	"vmctl/snapshot/shmtest"
+)
+
+// These tests drive two ledgers as the replicator and QEMU do, and cut the power of either or
+// both hosts at every step. The ledgers' files are real. The image is a model that has two
+// chunks in each extent, and loses any write that was not flushed.
+
+const (
+	modelChunks = 12
+	modelDisk   = "d"
+	modelSize   = modelChunks / 2 * ExtentSize
+)
+
+func offsetOf(chunk int) int64 { return int64(chunk/2)*ExtentSize + int64(chunk%2)*7*ChunkSize }
+
+func has(s Set, chunk int) bool {
+	return slices.Contains(chunksOf(s, modelSize), offsetOf(chunk)/ChunkSize)
+}
+
+// image has a value for each chunk, and the ctime as its last element.
+type image [modelChunks + 1]int
+
+type host struct {
+	*Ledger
+	dir           string
+	platter       *durabletest.Platter
+	cache, stable image
+	left          *image // what the power cut has left; nil: the host is up
+	boots         int
+	hasRun        bool
+	undo          map[int]int // the replica's content at the last checkpoint
+}
+
+type world struct {
+	t              *testing.T
+	root           string
+	mutant         mutant
+	random, chance *rand.Rand // for the scenario, and for what a power cut leaves
+	owner, replica *host
+	clock          int
+
+	steps, cutAt int
+	victims      int // bit 0: the owner; bit 1: the replica
+
+	log       *ActivityLog
+	unlocked  map[int]bool // extents
+	bitmap    Set
+	work      Set
+	mirrored  bool
+	linked    bool
+	lossy     bool
+	passed    []string
+	snapshots map[string]image
+
+	links, partial int
+	wrong          error
+}
+
+func (w *world) boot(h *host) {
+	h.boots++
+	dir, err := os.MkdirTemp(w.root, "")
+	must(w.t, err)
+	if h.platter == nil {
+		must(w.t, os.WriteFile(filepath.Join(dir, modelDisk), nil, 0o600))
+	} else {
+		h.platter.Leave(w.t, w.chance.Uint64N(4), dir)
+		h.cache, h.stable, h.left, h.undo = *h.left, *h.left, nil, nil
+	}
+	h.dir, h.platter = dir, durabletest.New(w.t, dir, 0, false)
+	watch := h.platter.Files().Watch
+	h.Ledger = open(Options{
+		Dir: dir, LogName: "log", Guest: "g", Boot: fmt.Sprint(h.boots), HasRun: h.hasRun, Log: slog.New(slog.DiscardHandler),
+		Path: func(disk string) string { return filepath.Join(dir, disk) },
+		Stat: func(string) Seal { return Seal{"file", int64(h.cache[modelChunks])} },
+		Files: durable.Files{Watch: func(c durable.Change) error {
+			w.step()
+			if c.Kind == durable.Sync && filepath.Base(c.Path) == modelDisk {
+				h.stable = h.cache
+			}
+			return watch(c)
+		}},
+	}, w.mutant)
+}
+
+// step counts one step, and reports whether both hosts are still up.
+func (w *world) step() bool {
+	if w.steps++; w.steps == w.cutAt {
+		for i, h := range []*host{w.owner, w.replica} {
+			if w.victims>>i&1 == 0 {
+				continue
+			}
+			h.platter.Cut()
+			h.left = new(h.stable)
+			for i := range h.left {
+				if w.chance.IntN(2) == 0 {
+					h.left[i] = h.cache[i]
+				}
+			}
+		}
+	}
+	return w.up()
+}
+
+func (w *world) up() bool { return w.owner.left == nil && w.replica.left == nil }
+
+func (w *world) put(h *host, chunk, value int) {
+	w.clock++
+	h.cache[chunk], h.cache[modelChunks] = value, w.clock
+}
+
+func (w *world) apply(chunk int) {
+	h := w.replica
+	if _, logged := h.undo[chunk]; !logged && h.undo != nil {
+		h.undo[chunk] = h.cache[chunk]
+	}
+	h.Wrote(modelDisk, offsetOf(chunk), 1)
+	w.put(h, chunk, w.owner.cache[chunk])
+}
+
+// write is a write of the guest, which completes unless its own host fails.
+func (w *world) write() {
+	chunk := w.random.IntN(modelChunks)
+	if w.log != nil && !w.unlocked[chunk/2] {
+		_ = w.log.Mark(0, offsetOf(chunk), ChunkSize)
+	}
+	w.put(w.owner, chunk, w.clock+1)
+	w.bitmap.Add(offsetOf(chunk), 1)
+	up := w.step()
+	if !w.mirrored {
+		return
+	}
+	w.owner.Wrote(modelDisk, offsetOf(chunk), 1)
+	if w.linked && up {
+		w.apply(chunk)
+	} else {
+		w.work.Add(offsetOf(chunk), 1)
+	}
+}
+
+func (w *world) maybeWrite() {
+	if w.random.IntN(2) == 0 {
+		w.write()
+	}
+}
+
+func (w *world) unlock() {
+	for span := range w.log.Unlockable()[0].Spans(modelSize) {
+		for at := span.Start; at < span.End; at += ExtentSize {
+			w.unlocked[int(at/ExtentSize)] = true
+		}
+	}
+}
+
+func (w *world) cool() {
+	w.log.BeginCooling(int64(w.random.IntN(2))*modelSize, time.Time{})
+	w.maybeWrite()
+	w.unlocked, w.bitmap = map[int]bool{}, Set{}
+	w.maybeWrite()
+	w.unlock()
+	w.owner.Record(Maps{modelDisk: w.work})
+	_ = w.log.EndCooling()
+}
+
+func (w *world) closeLog() {
+	if w.log != nil {
+		_ = w.log.Close()
+	}
+	w.log, w.mirrored = nil, false
+}
+
+// start boots the guest, and begins to protect it.
+func (w *world) start() {
+	h := w.owner
+	h.Verify()
+	h.hasRun = true
+	_ = h.BeginRun()
+	w.bitmap = Set{}
+	w.maybeWrite()
+	w.step()
+	h.Absorb([]string{modelDisk}, Maps{modelDisk: w.bitmap}, false)
+	w.work, w.mirrored = h.Bind(map[string]int64{modelDisk: modelSize})[modelDisk], true
+	var err error
+	if w.log, err = h.NewActivityLog([]Disk{{modelDisk, modelSize}}, 0); err == nil {
+		w.unlocked = map[int]bool{}
+		w.cool()
+	}
+}
+
+func (w *world) stop(clean bool) {
+	if !clean { // a write that the mirror never gets
+		w.mirrored = false
+		w.write()
+	}
+	w.closeLog()
+	w.owner.Record(Maps{modelDisk: w.work})
+	w.owner.Exact(true)
+	_ = w.owner.EndRun(clean)
+}
+
+func (w *world) link() {
+	if w.linked || !w.step() {
+		return
+	}
+	_, _ = w.replica.Receive()
+	if !w.step() {
+		return
+	}
+	w.replica.hasRun = false
+	w.replica.Bind(map[string]int64{modelDisk: modelSize})
+	report := w.replica.Report()
+	match, _ := w.owner.Match(report, false)
+	if w.links++; match.Generation == "" {
+		w.work.Add(0, modelSize)
+	} else {
+		w.work.Union(match.Differs[modelDisk])
+		w.partial++
+	}
+	for chunk := range modelChunks {
+		if w.owner.cache[chunk] != w.replica.cache[chunk] && !has(w.work, chunk) {
+			w.wrong = fmt.Errorf("chunk %d differs, and is not compared", chunk)
+		}
+	}
+	if w.step() {
+		_ = w.replica.Admit(match.Generation)
+		w.linked, w.lossy, w.passed = true, report.Lossy, report.Snapshots
+	}
+}
+
+func (w *world) unlink() {
+	if w.linked = false; w.replica.left == nil && w.replica.Flush() == nil {
+		_ = w.replica.Rest()
+	}
+}
+
+// resync compares the first chunks of the work, or all of it.
+func (w *world) resync() {
+	end := []int{modelChunks, modelChunks, w.random.IntN(modelChunks)}[w.random.IntN(3)]
+	var rest Set
+	for chunk := range modelChunks {
+		if has(w.work, chunk) && chunk >= end {
+			rest.Add(offsetOf(chunk), 1)
+		} else if has(w.work, chunk) && w.owner.cache[chunk] != w.replica.cache[chunk] {
+			w.apply(chunk)
+		}
+	}
+	w.work = rest
+}
+
+func (w *world) renew() {
+	missing := slices.DeleteFunc(w.owner.Snapshots(), func(id string) bool { return slices.Contains(w.passed, id) })
+	w.owner.Record(Maps{modelDisk: w.work})
+	generation, _ := w.owner.Prepare()
+	if w.maybeWrite(); !w.step() {
+		return
+	}
+	proposal := w.owner.Propose(generation, Maps{modelDisk: w.work}, w.lossy, missing)
+	must(w.t, w.replica.Offer(proposal))
+	_, _ = w.owner.Flush(), w.replica.Flush()
+	w.maybeWrite()
+	if _, _ = w.replica.Accept(generation); w.step() {
+		_ = w.owner.Confirm(generation)
+		w.lossy, w.passed = false, append(w.passed, missing...)
+	}
+}
+
+func (w *world) snapshot() {
+	id := fmt.Sprint("s", len(w.snapshots))
+	w.owner.Track(id, []string{modelDisk})
+	w.snapshots[id] = w.owner.cache
+	w.maybeWrite()
+	_ = w.owner.Keep(id, nil)
+}
+
+// promote makes the replica the owner, at its last checkpoint if rollback is set.
+func (w *world) promote(rollback bool) {
+	h := w.replica
+	h.Promote()
+	h.hasRun = true
+	for _, chunk := range slices.Sorted(maps.Keys(h.undo)) {
+		if rollback {
+			h.Diverged(modelDisk, offsetOf(chunk), 1)
+			w.put(h, chunk, h.undo[chunk])
+		}
+	}
+	w.owner, w.replica, w.linked, h.undo = h, w.owner, false, nil
+}
+
+func (w *world) act() {
+	switch n := w.random.IntN(20); {
+	case n < 6:
+		w.write()
+	case n < 7:
+		w.unlock()
+	case n < 9:
+		w.cool()
+	case n < 10:
+		w.snapshot()
+	case !w.linked:
+		w.link()
+	case n < 13:
+		w.resync()
+		w.replica.undo = map[int]int{}
+	case n < 16:
+		w.renew()
+	case n < 17:
+		w.unlink()
+	case n < 19:
+		w.stop(n == 17)
+		w.unlink()
+		w.start()
+	default:
+		if w.stop(true); w.step() {
+			w.promote(false)
+		}
+		w.linked = false
+		w.start()
+	}
+}
+
+// recover powers the hosts on. If the owner has failed, either host continues with the guest.
+func (w *world) recover() {
+	ownerFailed, replicaFailed := w.owner.left != nil, w.replica.left != nil
+	if replicaFailed {
+		w.boot(w.replica)
+		_ = w.replica.EndRun(false)
+	}
+	if w.linked = false; !ownerFailed {
+		return
+	}
+	w.closeLog()
+	w.boot(w.owner)
+	_ = w.owner.EndRun(false)
+	if !w.replica.hasRun && w.chance.IntN(2) == 0 {
+		w.promote(true)
+	} else if !replicaFailed {
+		w.unlink()
+	}
+	w.start()
+}
+
+func (w *world) checkChanges() {
+	for _, h := range []*host{w.owner, w.replica} {
+		for _, id := range h.Snapshots() {
+			changed, known := h.Changed(id, modelDisk)
+			for chunk := range modelChunks {
+				if known && h.cache[chunk] != w.snapshots[id][chunk] && !has(changed, chunk) {
+					w.wrong = fmt.Errorf("chunk %d differs from snapshot %s, and is not tracked", chunk, id)
+				}
+			}
+		}
+	}
+}
+
+// play runs a scenario with a power cut at a step, and a second one soon after it. It returns
+// nil if the scenario has fewer steps.
+func play(t *testing.T, root string, m mutant, seed uint64, cutAt, victims int) *world {
+	dir, err := os.MkdirTemp(root, "")
+	must(t, err)
+	defer os.RemoveAll(dir)
+	w := &world{
+		t: t, root: dir, mutant: m, owner: new(host), replica: new(host), cutAt: cutAt, victims: victims, snapshots: map[string]image{},
+		random: rand.New(rand.NewPCG(seed, 1)), chance: rand.New(rand.NewPCG(seed, uint64(cutAt*4+victims))),
+	}
+	defer w.closeLog()
+	w.boot(w.owner)
+	w.boot(w.replica)
+	w.start()
+	if w.link(); w.up() {
+		w.renew()
+	}
+	for i := 0; i < 30 && w.up(); i++ {
+		w.act()
+	}
+	if w.up() {
+		return nil
+	}
+	w.cutAt, w.victims = w.steps+1+w.chance.IntN(60), 1+w.chance.IntN(3)
+	for !w.up() {
+		if w.recover(); w.up() {
+			w.link()
+		}
+		for i := 0; i < 6 && w.up(); i++ {
+			w.checkChanges()
+			w.act()
+		}
+	}
+	return w
+}
+
+// everyCut plays a scenario with each cut, and returns the first fault.
+func everyCut(t *testing.T, m mutant, seed uint64) (links, partial int, wrong error) {
+	root := shmtest.TempDir(t)
+	for cutAt := 1; ; cutAt++ {
+		for victims := 1; victims <= 3; victims++ {
+			w := play(t, root, m, seed, cutAt, victims)
+			if w == nil {
+				return links, partial, nil
+			}
+			if links, partial = links+w.links, partial+w.partial; w.wrong != nil {
+				return links, partial, fmt.Errorf("seed %d, cut at step %d of hosts %02b: %w", seed, cutAt, victims, w.wrong)
+			}
+		}
+	}
+}
+
+func TestPowerCutAtEveryStep(t *testing.T) {
+	var links, partial int
+	for seed := range uint64(crashSeeds) {
+		l, p, err := everyCut(t, noMutant, seed)
+		must(t, err)
+		links, partial = links+l, partial+p
+	}
+	// The first link of each scenario compares everything, and so does one after a cut during a start.
+	if t.Logf("%d of %d resyncs were partial", partial, links); partial < links/3 {
+		t.Error("the ledgers rarely spare a full resync")
+	}
+}

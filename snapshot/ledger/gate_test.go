@@ -1,0 +1,5 @@
+//go:build !long
+
+package ledger
+
+const crashSeeds = 1

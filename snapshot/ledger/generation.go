@@ -1,0 +1,216 @@
+package ledger
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"slices"
+)
+
+// Report is what a replica tells the owner before a stream opens.
+type Report struct {
+	Generation  string   `msgpack:"generation"`
+	Proposed    string   `msgpack:"proposed,omitempty"`
+	Lossy       bool     `msgpack:"lossy,omitempty"`
+	Unverified  bool     `msgpack:"unverified,omitempty"`
+	Reason      string   `msgpack:"reason,omitempty"`
+	OutOfSync   Encoded  `msgpack:"out_of_sync"`
+	Unconfirmed Encoded  `msgpack:"unconfirmed"`
+	Snapshots   []string `msgpack:"snapshots,omitempty"` // whose changed blocks it tracks
+}
+
+// Report describes the replica. Call Receive and Bind first.
+func (l *Ledger) Report() *Report {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.fold()
+	return &Report{l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason, l.outOfSync.encode(), l.unconfirmed.encode(), l.snapshotIDs()}
+}
+
+// Match is the result of comparing the owner's ledger with the replica's.
+type Match struct {
+	// Generation is the one that both share. If it is empty, the ledgers say nothing.
+	Generation string
+	// Differs is where the copies may differ, besides the owner's own out-of-sync map.
+	Differs Maps
+	// Reason says why there is no common generation, or why a whole disk differs.
+	Reason string
+}
+
+// Match compares the owner's ledger with a replica's report, which is nil for a peer without
+// ledgers. unbroken means that the caller knows that this replica has lost no write.
+func (l *Ledger) Match(r *Report, unbroken bool) (m Match, err error) {
+	err = l.update(func() bool {
+		m = l.match(r, unbroken)
+		l.next = nil
+		return m.Generation == "" && l.dropGeneration(m.Reason)
+	})
+	return m, err
+}
+
+func (l *Ledger) match(r *Report, unbroken bool) (m Match) {
+	if r == nil {
+		return Match{Reason: "the peer runs a version without disk generations"}
+	}
+	if m.Reason = l.Reason; m.Reason == "" && r.Reason != "" {
+		m.Reason = "on the peer, " + r.Reason
+	}
+	theirs, bad := r.OutOfSync.decode()
+	unconfirmed, worse := r.Unconfirmed.decode()
+	for _, id := range []string{l.Generation, l.Proposed} {
+		if id != "" && (id == r.Generation || id == r.Proposed) && errors.Join(bad, worse) == nil {
+			m.Generation = id
+		}
+	}
+	switch {
+	case m.Generation != "":
+	case r.Generation == "":
+		return Match{Reason: cmp.Or(m.Reason, "the replica is new, or was written by a version without disk generations")}
+	default:
+		return Match{Reason: cmp.Or(m.Reason, "the replica is of another generation than the disks")}
+	}
+	l.fold()
+	m.Differs = Maps{}
+	for disk, e := range l.disks {
+		s, known := theirs[disk]
+		if !known {
+			s.Add(0, e.Size)
+		}
+		if l.Lossy {
+			s.Union(unconfirmed[disk])
+			l.addChanged(disk, s)
+		}
+		if r.Lossy && !unbroken {
+			s.Union(l.unconfirmed[disk])
+		}
+		m.Differs[disk] = s
+		l.outOfSync.union(disk, s)
+		l.unconfirmed.union(disk, s)
+	}
+	l.Generation, l.Proposed, l.Lossy, l.Unverified = m.Generation, "", false, l.Unverified || r.Unverified
+	return m
+}
+
+// Admit is called on the replica before a stream writes. An owner that does not share the
+// replica's generation writes where no ledger records it, so the generation is dropped.
+func (l *Ledger) Admit(generation string) error {
+	return l.update(func() bool {
+		if generation == "" || generation != l.Generation && generation != l.Proposed {
+			return l.dropGeneration("")
+		}
+		l.Generation, l.Proposed = generation, ""
+		return false
+	})
+}
+
+// Record replaces the out-of-sync map by the owner's current one. It does no I/O.
+func (l *Ledger) Record(outOfSync Maps) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.record(outOfSync)
+}
+
+func (l *Ledger) record(outOfSync Maps) {
+	for disk := range l.disks {
+		l.outOfSync[disk] = outOfSync[disk].Clone()
+		l.unconfirmed.union(disk, outOfSync[disk])
+		if l.next != nil {
+			l.next.union(disk, outOfSync[disk])
+		}
+	}
+}
+
+// Save stores the ledger.
+func (l *Ledger) Save() error { return l.save() }
+
+// Proposal asks the replica to flush its images and store a new generation.
+type Proposal struct {
+	Generation string `msgpack:"generation"`
+	// Lost is where a lossy replica may have lost writes.
+	Lost Encoded `msgpack:"lost,omitempty"`
+	// Snapshots are the changed blocks that the replica does not track yet.
+	Snapshots []Changes `msgpack:"snapshots,omitempty"`
+}
+
+// Prepare picks the next generation and stores it, so that both hosts still match if the
+// owner fails after the replica has stored it.
+func (l *Ledger) Prepare() (generation string, err error) {
+	generation = rand.Text()
+	return generation, l.update(func() bool { l.Proposed = generation; return true })
+}
+
+// Propose returns the proposal for a prepared generation, or nil if that was dropped since. The
+// caller puts it into the stream before any further write. outOfSync is the current map, lossy
+// is what the replica has reported, and snapshots are those to pass on.
+func (l *Ledger) Propose(generation string, outOfSync Maps, lossy bool, snapshots []string) *Proposal {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.Proposed != generation {
+		return nil
+	}
+	l.fold()
+	l.next = Maps{}
+	l.record(outOfSync)
+	p := &Proposal{Generation: generation, Snapshots: l.exportChanges(func(id string) bool { return slices.Contains(snapshots, id) }, outOfSync)}
+	if lossy {
+		p.Lost = l.unconfirmed.encode()
+	}
+	return p
+}
+
+// Offer takes the changed blocks of a proposal, at the proposal's position in the stream.
+func (l *Ledger) Offer(p *Proposal) error {
+	lost, err := p.Lost.decode()
+	if err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.fold()
+	for disk, s := range lost {
+		l.addChanged(disk, s)
+	}
+	return l.importChanges(p.Snapshots)
+}
+
+// Accept stores a proposed generation on the replica, whose images the caller has flushed.
+// The owner's ledger has everything that the replica had reported.
+func (l *Ledger) Accept(generation string) (accepted bool, err error) {
+	err = l.update(func() bool {
+		if accepted = l.State == receiving && l.Replica && !l.promoted; !accepted {
+			return false
+		}
+		l.fold()
+		l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason = generation, "", false, false, ""
+		for disk := range l.disks {
+			l.outOfSync[disk], l.unconfirmed[disk] = Set{}, Set{}
+		}
+		return true
+	})
+	return accepted, err
+}
+
+// Confirm completes a generation on the owner, after both hosts have flushed their images.
+func (l *Ledger) Confirm(generation string) error {
+	return l.update(func() bool {
+		if l.Proposed != generation || l.next == nil {
+			return false
+		}
+		l.fold()
+		l.Generation, l.Proposed, l.Reason, l.unconfirmed, l.next = generation, "", "", l.next, nil
+		return true
+	})
+}
+
+// Settled reports whether a new generation would confirm nothing.
+func (l *Ledger) Settled() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.fold()
+	for _, s := range l.unconfirmed {
+		if !s.Empty() {
+			return false
+		}
+	}
+	return l.Generation != ""
+}

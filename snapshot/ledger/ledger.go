@@ -1,0 +1,375 @@
+package ledger
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+
+	"vmctl/snapshot/durable"
+)
+
+// Options describe a copy of a guest's disks.
+type Options struct {
+	Dir     string // holds the ledger and the activity log
+	LogName string // of the activity log in Dir
+	Guest   string
+	Boot    string // ID of this host's current boot
+	// Booted is when that boot began.
+	Booted time.Time
+	// Path returns the image file of a disk.
+	Path func(disk string) string
+	// HasRun is set if this host has run the guest from these files since they were last made a
+	// replica. A failover stores that fact anyway, so it need not wait for the ledger as well.
+	HasRun bool
+	Log    *slog.Logger
+
+	Files durable.Files
+	Stat  func(path string) Seal // nil: the file system is asked
+}
+
+// state says who may write to the images.
+type state string
+
+const (
+	idle      state = "idle"      // nobody: the seals are valid
+	running   state = "running"   // QEMU
+	receiving state = "receiving" // the replica's receiver
+)
+
+// Ledger is the metadata of one copy. It is safe for concurrent use.
+type Ledger struct {
+	opts   Options
+	mutant mutant
+
+	saving sync.Mutex // held from encoding a record until it is stored; taken before mu
+	stored bool       // the file may exist; guarded by saving
+
+	mu sync.Mutex
+	header
+	disks       map[string]*entry
+	outOfSync   Maps
+	unconfirmed Maps
+	written     Maps // not yet folded into unconfirmed, next and snapshots
+	next        Maps // becomes unconfirmed when the proposed generation is confirmed; nil: none is
+	snapshots   []*snapshot
+	promoted    bool // the replica has become the guest, and the stored record does not say so yet
+	exact       bool // outOfSync and written cover every write of the QEMU that has just ended
+}
+
+// entry is what the ledger knows of one image.
+type entry struct {
+	Size int64 `msgpack:"size"` // that the maps cover; everything beyond it differs
+	Seal Seal  `msgpack:"seal"`
+}
+
+// Open loads the ledger of a copy. A ledger that is missing or cannot be trusted opens empty.
+func Open(opts Options) *Ledger { return open(opts, noMutant) }
+
+func open(opts Options, m mutant) *Ledger {
+	if opts.Stat == nil {
+		opts.Stat = statSeal
+	}
+	l := &Ledger{opts: opts, mutant: m}
+	l.reset("")
+	l.State = idle
+	reason := l.load()
+	if reason == "" && l.Replica && opts.HasRun && m != trustPromoted {
+		reason = "the agent or its host failed immediately after a failover or migration"
+	}
+	if reason != "" {
+		l.reset(reason)
+		l.State, l.Replica = idle, false
+		if err := l.save(); err != nil {
+			opts.Log.Error("cannot remove an invalid disk ledger", "error", err)
+		}
+	}
+	if l.State != idle && l.Boot != opts.Boot {
+		l.checkSinceBoot()
+	}
+	if l.State == receiving {
+		l.Lossy, l.Unverified = m != trustPageCache, true
+	}
+	return l
+}
+
+// reset forgets everything. The caller holds mu.
+func (l *Ledger) reset(reason string) {
+	l.Generation, l.Proposed, l.LogID, l.Lossy, l.Reason = "", "", "", false, reason
+	l.disks, l.outOfSync, l.unconfirmed, l.written, l.next, l.snapshots = map[string]*entry{}, Maps{}, Maps{}, Maps{}, nil, nil
+}
+
+// forget drops all knowledge of one disk. The caller holds mu.
+func (l *Ledger) forget(disk string) {
+	delete(l.disks, disk)
+	for _, m := range l.allMaps() {
+		delete(m, disk)
+	}
+}
+
+func (l *Ledger) allMaps() []Maps {
+	all := []Maps{l.outOfSync, l.unconfirmed, l.written, l.next}
+	for _, s := range l.snapshots {
+		all = append(all, s.changed)
+	}
+	return all
+}
+
+// update changes the ledger and stores it, if change returns true.
+func (l *Ledger) update(change func() (store bool)) error {
+	l.mu.Lock()
+	store := change()
+	l.mu.Unlock()
+	if !store {
+		return nil
+	}
+	return l.save()
+}
+
+// Invalidate forgets everything, durably. The reason is reported with the next full resync.
+func (l *Ledger) Invalidate(reason string) error {
+	return l.update(func() bool { l.reset(reason); return true })
+}
+
+// Distrust drops the generation, durably, but keeps the changed blocks of snapshots: the copy is
+// intact, and it is unknown where the other copy differs from it.
+func (l *Ledger) Distrust(reason string) error {
+	return l.update(func() bool { return l.dropGeneration(reason) })
+}
+
+// dropGeneration reports whether there was one. The caller holds mu.
+func (l *Ledger) dropGeneration(reason string) bool {
+	had := l.Generation != "" || l.Proposed != ""
+	if l.Lossy {
+		l.snapshots, l.Lossy = nil, false
+	}
+	l.Generation, l.Proposed, l.next = "", "", nil
+	if had {
+		l.Reason = reason
+	}
+	return had
+}
+
+// Wrote records a write to this copy. It does no I/O.
+func (l *Ledger) Wrote(disk string, off, length int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.written.Add(disk, off, length)
+}
+
+// Diverged records a write that the other copy does not receive, such as a rollback.
+func (l *Ledger) Diverged(disk string, off, length int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.written.Add(disk, off, length)
+	if l.mutant != forgetRollback {
+		l.outOfSync.Add(disk, off, length)
+	}
+}
+
+// fold distributes the recent writes to the maps that accumulate them. The caller holds mu.
+func (l *Ledger) fold() {
+	for disk, s := range l.written {
+		l.unconfirmed.union(disk, s)
+		if l.next != nil && l.mutant != confirmLaterWrites {
+			l.next.union(disk, s)
+		}
+		l.addChanged(disk, s)
+	}
+	clear(l.written)
+}
+
+// Bind names the disks and their sizes, and returns where this copy may differ from the other.
+// A disk that is new or smaller differs everywhere, and one that has grown in its new part.
+func (l *Ledger) Bind(sizes map[string]int64) Maps {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.verify()
+	for disk, e := range l.disks {
+		if size, ok := sizes[disk]; !ok || size < e.Size {
+			l.forget(disk)
+		}
+	}
+	differs := Maps{}
+	for disk, size := range sizes {
+		e := l.entry(disk)
+		l.outOfSync.Add(disk, e.Size, size-e.Size)
+		l.unconfirmed.Add(disk, e.Size, size-e.Size)
+		e.Size = size
+		differs.union(disk, l.outOfSync[disk])
+	}
+	return differs
+}
+
+// entry returns the entry of a disk, and creates it if needed. The caller holds mu.
+func (l *Ledger) entry(disk string) *entry {
+	if l.disks[disk] == nil {
+		l.disks[disk] = &entry{Seal: l.opts.Stat(l.opts.Path(disk))}
+	}
+	return l.disks[disk]
+}
+
+// BeginRun records, durably, that QEMU is about to write. Call Verify before QEMU opens the images.
+func (l *Ledger) BeginRun() error {
+	if err := l.EndRun(false); err != nil { // of a start that has failed
+		return err
+	}
+	return l.update(func() bool {
+		l.State, l.Boot, l.LogID, l.exact, l.Replica = running, l.opts.Boot, "", false, l.promoted
+		return !l.promoted && l.mutant != runSealed
+	})
+}
+
+// Adopt is called for a QEMU that an earlier agent has started.
+func (l *Ledger) Adopt() error {
+	return l.update(func() bool {
+		if l.State == running && l.Boot == l.opts.Boot {
+			return false
+		}
+		l.reset(cmp.Or(l.Reason, "the guest was started without its disk ledger"))
+		l.State, l.Boot, l.Replica = running, l.opts.Boot, false
+		return true
+	})
+}
+
+// Exact declares that every write of the running guest was recorded, and that no other write
+// can complete without an error. BeginRun takes the declaration back.
+func (l *Ledger) Exact(exact bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.exact = exact
+}
+
+// EndRun records that QEMU is gone, if it was not recorded yet. clean means that QEMU had
+// completed and flushed all writes. Otherwise the activity log says what may differ.
+func (l *Ledger) EndRun(clean bool) error {
+	l.mu.Lock()
+	was, id := l.State, l.LogID
+	clean = clean && l.exact
+	l.mu.Unlock()
+	if was != running {
+		return nil
+	}
+	var hot Maps
+	var err error
+	if clean {
+		err = l.Flush()
+	} else {
+		hot, err = readActivityLog(l.logPath(), id)
+	}
+	failed := l.update(func() bool {
+		if l.State != running {
+			return false
+		}
+		l.verify()
+		switch {
+		case len(l.disks) == 0:
+		case err != nil:
+			l.reset(fmt.Sprintf("the last writes of the guest's previous run are unknown: %v", err))
+		case !clean:
+			l.recover(hot)
+		}
+		l.LogID = ""
+		l.seal()
+		return true
+	})
+	return errors.Join(failed, l.remove(l.logPath()))
+}
+
+// recover adds what an unclean end may have left different. The caller holds mu.
+func (l *Ledger) recover(hot Maps) {
+	l.fold()
+	for disk := range l.disks {
+		s := hot[disk].Clone()
+		if l.mutant == ignoreActivityLog {
+			s = Set{}
+		}
+		if l.mutant != trustOwnPageCache {
+			s.Union(l.unconfirmed[disk])
+		}
+		l.outOfSync.union(disk, s)
+		l.written.union(disk, s)
+	}
+	l.Unverified = true
+}
+
+// Receive records, durably, that the copy is a replica that may be written to. It reports
+// whether an image was modified or replaced while it was sealed.
+func (l *Ledger) Receive() (tampered bool, err error) {
+	if err := l.EndRun(false); err != nil {
+		return false, err
+	}
+	err = l.update(func() bool {
+		tampered = l.verify()
+		store := tampered || l.State != receiving || !l.Replica || l.promoted || l.Boot != l.opts.Boot
+		l.State, l.Boot, l.Replica, l.promoted = receiving, l.opts.Boot, true, false
+		return store
+	})
+	return tampered, err
+}
+
+// Rest seals a replica whose images are flushed and that no stream writes to.
+func (l *Ledger) Rest() error {
+	return l.update(func() bool {
+		if l.State != receiving || l.promoted {
+			return false
+		}
+		l.seal()
+		return true
+	})
+}
+
+// Promote is called before a replica is rolled back or run. It does no I/O: see Options.HasRun.
+func (l *Ledger) Promote() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.verify(); l.Replica && l.State != running {
+		l.State, l.promoted = receiving, true
+	}
+}
+
+// Promoted stores the ledger of a promoted replica whose guest stays stopped.
+func (l *Ledger) Promoted() error {
+	return l.update(func() bool {
+		if l.State != receiving || !l.promoted {
+			return false
+		}
+		l.seal()
+		return true
+	})
+}
+
+// Flush makes the images durable.
+func (l *Ledger) Flush() error {
+	l.mu.Lock()
+	disks := maps.Clone(l.disks)
+	l.mu.Unlock()
+	for disk := range disks {
+		image, err := l.opts.Files.Open(l.opts.Path(disk), 0)
+		if err == nil {
+			err = errors.Join(image.Sync(), image.Close())
+		}
+		if err != nil {
+			return fmt.Errorf("disk %s cannot be flushed: %w", disk, err)
+		}
+	}
+	return nil
+}
+
+// NeedsVerification reports whether either copy has ended uncleanly since the last complete comparison.
+func (l *Ledger) NeedsVerification() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.Unverified
+}
+
+// Verified records that both copies were compared completely.
+func (l *Ledger) Verified() error {
+	return l.update(func() (was bool) {
+		was, l.Unverified = l.Unverified, false
+		return was
+	})
+}

@@ -1,0 +1,237 @@
+package ledger
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"vmctl/snapshot/durable"
+)
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+const testSize = 1 << 30
+
+// copyOf is a copy with one real image.
+type copyOf struct {
+	*Ledger
+	t    *testing.T
+	opts Options
+	size int64
+}
+
+func newCopy(t *testing.T) *copyOf {
+	dir := t.TempDir()
+	c := &copyOf{t: t, size: testSize, opts: Options{
+		Dir: dir, LogName: "log", Guest: "g", Boot: "1", Log: slog.New(slog.DiscardHandler),
+		Path: func(disk string) string { return filepath.Join(dir, disk) },
+	}}
+	must(t, os.WriteFile(c.file("d"), []byte("data"), 0o600))
+	c.restart()
+	return c
+}
+
+func (c *copyOf) file(name string) string { return filepath.Join(c.opts.Dir, name) }
+func (c *copyOf) restart()                { c.Ledger = Open(c.opts) }
+func (c *copyOf) bind() Set               { return c.Bind(map[string]int64{"d": c.size})["d"] }
+
+// edit changes the image in place, and hides that as far as a user can.
+func (c *copyOf) edit() {
+	before := statSeal(c.file("d"))
+	info, err := os.Stat(c.file("d"))
+	must(c.t, err)
+	for statSeal(c.file("d")) == before { // until the file system's clock has ticked
+		must(c.t, errors.Join(os.WriteFile(c.file("d"), []byte("edit"), 0o600), os.Chtimes(c.file("d"), info.ModTime(), info.ModTime())))
+	}
+}
+
+// connect returns how many bytes a resync compares, and why it compares everything.
+func connect(t *testing.T, owner, replica *copyOf) (bytes int64, reason string) {
+	t.Helper()
+	work := owner.bind()
+	_, err := replica.Receive()
+	must(t, err)
+	replica.bind()
+	match, err := owner.Match(replica.Report(), false)
+	must(t, errors.Join(err, replica.Admit(match.Generation)))
+	if work.Union(match.Differs["d"]); match.Generation == "" {
+		work.Add(0, owner.size)
+	}
+	for span := range work.Spans(owner.size) {
+		bytes += span.End - span.Start
+	}
+	return bytes, match.Reason
+}
+
+func renew(t *testing.T, owner, replica *copyOf) {
+	t.Helper()
+	generation, err := owner.Prepare()
+	must(t, errors.Join(err, replica.Offer(owner.Propose(generation, nil, false, owner.Snapshots()))))
+	_, err = replica.Accept(generation)
+	must(t, errors.Join(err, owner.Confirm(generation)))
+}
+
+// inSync returns a running owner that has one hot extent, and its replica.
+func inSync(t *testing.T) (owner, replica *copyOf, log *ActivityLog) {
+	owner, replica = newCopy(t), newCopy(t)
+	must(t, owner.BeginRun())
+	connect(t, owner, replica)
+	log, err := owner.NewActivityLog([]Disk{{"d", testSize}}, testSize)
+	must(t, err)
+	t.Cleanup(func() { log.Close() })
+	log.BeginCooling(0, time.Time{})
+	must(t, errors.Join(log.EndCooling(), log.Mark(0, 5<<20, 1)))
+	renew(t, owner, replica)
+	return owner, replica, log
+}
+
+func TestWhatIsCompared(t *testing.T) {
+	shutDown := func(owner, replica *copyOf) {
+		owner.Exact(true)
+		must(t, errors.Join(owner.EndRun(true), replica.Rest()))
+	}
+	flip := func(path string) {
+		raw, err := os.ReadFile(path)
+		must(t, err)
+		raw[len(raw)-9] ^= 1
+		must(t, os.WriteFile(path, raw, 0o600))
+	}
+	for _, c := range []struct {
+		event  string
+		happen func(owner, replica *copyOf)
+		bytes  int64
+		reason string
+	}{
+		{"clean stop", shutDown, 0, ""},
+		{"crash", func(_, _ *copyOf) {}, ExtentSize, ""},
+		{"exit with an unmirrored write", func(o, _ *copyOf) { must(t, o.EndRun(true)) }, ExtentSize, ""},
+		{"growth", func(o, r *copyOf) { shutDown(o, r); o.size, r.size = 2*testSize, 2*testSize }, testSize, ""},
+		{"edit of the disk", func(o, r *copyOf) { shutDown(o, r); o.edit() }, testSize, "modified outside"},
+		{"edit of the replica", func(o, r *copyOf) { shutDown(o, r); r.edit() }, testSize, "on the peer, the file of disk d was modified"},
+		{"edit by vmctl", func(o, r *copyOf) { shutDown(o, r); o.edit(); must(t, o.Reseal("d")) }, 0, ""},
+		{"edit after a power cut", func(o, _ *copyOf) {
+			for o.opts.Boot, o.opts.Booted = "2", time.Now(); statSeal(o.file("d")).Changed < o.opts.Booted.UnixNano(); {
+				o.edit()
+			}
+		}, testSize, "modified outside"},
+		{"another file", func(o, _ *copyOf) {
+			must(t, errors.Join(os.WriteFile(o.file("new"), []byte("data"), 0o600), os.Rename(o.file("new"), o.file("d"))))
+		}, testSize, "another file"},
+		{"damaged ledger", func(o, _ *copyOf) { flip(o.file(fileName)) }, testSize, "damaged"},
+		{"foreign ledger", func(o, _ *copyOf) { o.opts.Guest = "other" }, testSize, "another guest"},
+		{"damaged log", func(o, _ *copyOf) { flip(o.file("log")) }, testSize, "activity log is damaged"},
+		{"foreign log", func(o, _ *copyOf) {
+			other, _, _ := inSync(t)
+			must(t, os.Rename(other.file("log"), o.file("log")))
+		}, testSize, "another run"},
+		{"log removed by the guard", func(o, _ *copyOf) { must(t, os.Remove(o.file("log"))) }, testSize, "no agent served it"},
+		{"no filter", func(o, _ *copyOf) { must(t, errors.Join(o.DropActivityLog(), o.Save())) }, testSize, "no activity log"},
+		{"replica of the release", func(_, r *copyOf) { must(t, os.Remove(r.file(fileName))) }, testSize, "version without"},
+		{"replica of an older generation", func(o, r *copyOf) {
+			old, err := os.ReadFile(r.file(fileName))
+			renew(t, o, r)
+			must(t, errors.Join(err, os.WriteFile(r.file(fileName), old, 0o600)))
+		}, testSize, "another generation"},
+		{"stream of the release", func(_, r *copyOf) { must(t, r.Admit("")) }, testSize, "version without"},
+	} {
+		owner, replica, _ := inSync(t)
+		c.happen(owner, replica)
+		owner.restart()
+		replica.restart()
+		must(t, owner.EndRun(false))
+		if bytes, reason := connect(t, owner, replica); bytes != c.bytes || !strings.Contains(reason, c.reason) || c.reason == "" && reason != "" {
+			t.Errorf("%s: %d bytes are compared, because %q; want %d, because %q", c.event, bytes, reason, c.bytes, c.reason)
+		}
+	}
+}
+
+func TestUncleanEndNeedsVerification(t *testing.T) {
+	owner, replica, _ := inSync(t)
+	if replica.restart(); owner.NeedsVerification() {
+		t.Fatal("a clean pair needs a verification")
+	}
+	connect(t, owner, replica)
+	renew(t, owner, replica)
+	if owner.restart(); !owner.NeedsVerification() {
+		t.Fatal("the owner has forgotten the replica's unclean end")
+	}
+	must(t, owner.Verified())
+	if owner.restart(); owner.NeedsVerification() {
+		t.Error("the verification is due again")
+	}
+}
+
+func TestFullDiskRemovesLedgerAndLog(t *testing.T) {
+	full := false
+	owner, replica := newCopy(t), newCopy(t)
+	owner.opts.Files.Watch = func(c durable.Change) error {
+		if full && c.Kind == durable.Write {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	owner.restart()
+	connect(t, owner, replica)
+	renew(t, owner, replica)
+	log, err := owner.NewActivityLog([]Disk{{"d", testSize}}, testSize)
+	must(t, err)
+	defer log.Close()
+	full = true
+	must(t, errors.Join(owner.BeginRun(), log.Mark(0, 0, 1)))
+	if left, _ := filepath.Glob(owner.file("l*")); len(left) > 0 || !errors.Is(log.Err(), syscall.ENOSPC) {
+		t.Errorf("%q are left, and the log's error is %v", left, log.Err())
+	}
+}
+
+func TestBypassInvalidatesLog(t *testing.T) {
+	owner, _, log := inSync(t)
+	if must(t, log.Touch(0, 5<<20, 1)); log.Err() != nil {
+		t.Fatal("a write to a hot extent counts as a bypass")
+	}
+	must(t, log.Touch(0, 100<<20, 1))
+	if _, err := os.Stat(owner.file("log")); err == nil || !errors.Is(log.Err(), ErrBypassed) {
+		t.Errorf("the log stays after a bypass: %v", log.Err())
+	}
+}
+
+func TestSequentialWriterGetsReadAhead(t *testing.T) {
+	_, _, log := inSync(t)
+	must(t, log.Mark(0, 2*ExtentSize, 1<<20))
+	if got, want := slices.Collect(log.Unlockable()[0].Spans(testSize)), []Span{{ExtentSize, (3 + readAhead) * ExtentSize}}; !slices.Equal(got, want) {
+		t.Errorf("%v can be unlocked; want %v", got, want)
+	}
+	log.BeginCooling(3*ExtentSize, time.Time{})
+	must(t, log.EndCooling())
+	if hot, _ := log.Hot(time.Time{}); hot != 3*ExtentSize {
+		t.Errorf("%d bytes are hot after a cooling to three extents", hot)
+	}
+}
+
+func TestChangedBlocksFollowTheReplica(t *testing.T) {
+	owner, replica, _ := inSync(t)
+	owner.Track("s", []string{"d"})
+	owner.Wrote("d", 0, 1)
+	must(t, owner.Keep("s", nil))
+	renew(t, owner, replica)
+	replica.Wrote("d", 10*ChunkSize, 1)
+	must(t, replica.Rest())
+	replica.restart()
+	if changed, known := replica.Changed("s", "d"); !known || !slices.Equal(chunksOf(changed, testSize), []int64{0, 10}) {
+		t.Errorf("chunks %v have changed, known: %t", chunksOf(changed, testSize), known)
+	}
+	replica.edit()
+	if _, known := replica.Changed("s", "d"); known {
+		t.Error("the changed blocks are known after an outside edit")
+	}
+}

@@ -1,0 +1,86 @@
+package ledger
+
+import (
+	"fmt"
+
+	"golang.org/x/sys/unix"
+)
+
+// Seal identifies an image file and its last modification.
+type Seal struct {
+	File    string `msgpack:"file"`    // inode and birth time; empty: the file is missing
+	Changed int64  `msgpack:"changed"` // ctime in nanoseconds, which no user can set
+}
+
+func statSeal(path string) Seal {
+	var info unix.Statx_t
+	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME|unix.STATX_CTIME, &info); err != nil {
+		return Seal{}
+	}
+	if info.Mask&unix.STATX_BTIME == 0 {
+		info.Btime = unix.StatxTimestamp{}
+	}
+	return Seal{fmt.Sprintf("%d %d.%09d", info.Ino, info.Btime.Sec, info.Btime.Nsec), info.Ctime.Sec*1e9 + int64(info.Ctime.Nsec)}
+}
+
+// seal records the images as they are now. The caller holds mu.
+func (l *Ledger) seal() {
+	l.State = idle
+	for disk, e := range l.disks {
+		e.Seal.Changed = l.opts.Stat(l.opts.Path(disk)).Changed
+	}
+}
+
+// Verify forgets the disks whose images were replaced, or modified while they were sealed.
+func (l *Ledger) Verify() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.verify()
+}
+
+func (l *Ledger) verify() (tampered bool) {
+	for disk, e := range l.disks {
+		switch now := l.opts.Stat(l.opts.Path(disk)); {
+		case now.File != e.Seal.File || now.File == "":
+			l.Reason = fmt.Sprintf("disk %s is in another file", disk)
+		case l.State == idle && now.Changed != e.Seal.Changed:
+			l.Reason = modified(disk)
+		default:
+			continue
+		}
+		l.forget(disk)
+		tampered = true
+	}
+	return tampered
+}
+
+func modified(disk string) string {
+	return fmt.Sprintf("the file of disk %s was modified outside of vmctl", disk)
+}
+
+// checkSinceBoot finds images that were modified after the crash that left them unsealed:
+// vmctl has not written to them in this boot.
+func (l *Ledger) checkSinceBoot() {
+	booted := l.opts.Booted.UnixNano()
+	if l.Saved >= booted { // the clock has gone back, so change times say nothing
+		return
+	}
+	for disk := range l.disks {
+		if l.opts.Stat(l.opts.Path(disk)).Changed >= booted {
+			l.Reason = modified(disk)
+			l.forget(disk)
+		}
+	}
+}
+
+// Reseal accepts the present file of a disk after vmctl has moved or grown it without changing
+// its content. Call Verify before that operation.
+func (l *Ledger) Reseal(disk string) error {
+	return l.update(func() bool {
+		e := l.disks[disk]
+		if e != nil {
+			e.Seal = l.opts.Stat(l.opts.Path(disk))
+		}
+		return e != nil
+	})
+}

@@ -1,0 +1,221 @@
+package ledger
+
+import (
+	"encoding/binary"
+	"errors"
+	"iter"
+	"maps"
+	"math/bits"
+	"slices"
+)
+
+// ChunkSize is the granularity of a Set in bytes.
+const ChunkSize = 64 << 10
+
+const (
+	regionChunks = 4096 // 256 MiB of a disk
+	// maxChunk bounds decoded sets to the largest disk, 1 PiB.
+	maxChunk = 1 << 50 / ChunkSize
+)
+
+type region [regionChunks / 64]uint64
+
+// fullRegion is shared by all sets and never modified.
+var fullRegion = func() *region {
+	r := new(region)
+	for i := range r {
+		r[i] = ^uint64(0)
+	}
+	return r
+}()
+
+// Span is the byte range [Start, End).
+type Span struct{ Start, End int64 }
+
+// Set is a sparse set of the chunks of one disk. The zero value is empty.
+type Set struct{ regions map[int64]*region }
+
+// Add adds every chunk that overlaps the byte range.
+func (s *Set) Add(off, length int64) {
+	if length <= 0 {
+		return
+	}
+	if s.regions == nil {
+		s.regions = map[int64]*region{}
+	}
+	end := (off + length + ChunkSize - 1) / ChunkSize
+	for chunk := off / ChunkSize; chunk < end; {
+		index := chunk / regionChunks
+		stop := min(end, (index+1)*regionChunks)
+		if stop-chunk == regionChunks {
+			s.regions[index] = fullRegion
+		} else if r := s.region(index); r != fullRegion {
+			for at := chunk; at < stop; {
+				count := min(64-at%64, stop-at)
+				r[at%regionChunks/64] |= ^uint64(0) >> (64 - count) << (at % 64)
+				at += count
+			}
+		}
+		chunk = stop
+	}
+}
+
+func (s *Set) region(index int64) *region {
+	r := s.regions[index]
+	if r == nil {
+		r = new(region)
+		s.regions[index] = r
+	}
+	return r
+}
+
+// Union adds all chunks of another set.
+func (s *Set) Union(other Set) {
+	if s.regions == nil && len(other.regions) > 0 {
+		s.regions = map[int64]*region{}
+	}
+	for index, from := range other.regions {
+		if from == fullRegion {
+			s.regions[index] = fullRegion
+		} else if r := s.region(index); r != fullRegion {
+			for i, word := range from {
+				r[i] |= word
+			}
+		}
+	}
+}
+
+// Clone returns an independent copy.
+func (s Set) Clone() (clone Set) {
+	clone.Union(s)
+	return clone
+}
+
+// Empty reports whether the set has no chunk.
+func (s Set) Empty() bool { return len(s.regions) == 0 }
+
+// Spans returns the byte ranges of the set in ascending order, cut off at size.
+func (s Set) Spans(size int64) iter.Seq[Span] {
+	return func(yield func(Span) bool) {
+		for first, end := range s.runs {
+			if first*ChunkSize >= size || !yield(Span{first * ChunkSize, min(end*ChunkSize, size)}) {
+				return
+			}
+		}
+	}
+}
+
+// runs yields the maximal runs of chunk numbers in ascending order.
+func (s Set) runs(yield func(first, end int64) bool) {
+	var first, end int64
+	extend := func(from, count int64) bool {
+		if from != end {
+			if end > first && !yield(first, end) {
+				return false
+			}
+			first = from
+		}
+		end = from + count
+		return true
+	}
+	for _, index := range slices.Sorted(maps.Keys(s.regions)) {
+		for i, word := range s.regions[index] {
+			for word != 0 {
+				bit := bits.TrailingZeros64(word)
+				count := bits.TrailingZeros64(^(word >> bit))
+				if !extend(index*regionChunks+int64(i*64+bit), int64(count)) {
+					return
+				}
+				word &^= ^uint64(0) >> (64 - count) << bit
+			}
+		}
+	}
+	if end > first {
+		yield(first, end)
+	}
+}
+
+// encode serializes the set as pairs of gap and run length. If that takes more than limit
+// bytes, it fills the smallest gaps, so the result may be a superset.
+func (s Set) encode(limit int) (raw []byte) {
+	for fill := int64(0); ; fill = 2*fill + 1 {
+		raw = raw[:0]
+		var done, start, stop int64
+		flush := func() {
+			if stop > start {
+				raw = binary.AppendUvarint(binary.AppendUvarint(raw, uint64(start-done)), uint64(stop-start))
+				done = stop
+			}
+		}
+		for first, end := range s.runs {
+			if stop == 0 || first-stop > fill {
+				flush()
+				start = first
+			}
+			stop = end
+		}
+		if flush(); len(raw) <= max(limit, 2*binary.MaxVarintLen64) {
+			return raw
+		}
+	}
+}
+
+var errSet = errors.New("malformed chunk map")
+
+func decodeSet(raw []byte) (s Set, err error) {
+	for at := uint64(0); len(raw) > 0; {
+		gap, n := binary.Uvarint(raw)
+		if n <= 0 {
+			return Set{}, errSet
+		}
+		count, m := binary.Uvarint(raw[n:])
+		if m <= 0 || gap > maxChunk || count > maxChunk || at+gap+count > maxChunk {
+			return Set{}, errSet
+		}
+		s.Add(int64(at+gap)*ChunkSize, int64(count)*ChunkSize)
+		at, raw = at+gap+count, raw[n+m:]
+	}
+	return s, nil
+}
+
+// Maps has a Set for each disk, by name.
+type Maps map[string]Set
+
+// Add adds a byte range of a disk.
+func (m Maps) Add(disk string, off, length int64) {
+	s := m[disk]
+	s.Add(off, length)
+	m[disk] = s
+}
+
+func (m Maps) union(disk string, other Set) {
+	s := m[disk]
+	s.Union(other)
+	m[disk] = s
+}
+
+// Encoded is the stored and transmitted form of Maps.
+type Encoded map[string][]byte
+
+// maxEncoded bounds one Encoded. A frame of 4 MiB holds all those of a message.
+const maxEncoded = 512 << 10
+
+func (m Maps) encode() Encoded {
+	encoded := Encoded{}
+	for disk, s := range m {
+		encoded[disk] = s.encode(maxEncoded / len(m))
+	}
+	return encoded
+}
+
+func (e Encoded) decode() (Maps, error) {
+	m := Maps{}
+	for disk, raw := range e {
+		s, err := decodeSet(raw)
+		if err != nil {
+			return nil, err
+		}
+		m[disk] = s
+	}
+	return m, nil
+}
