@@ -179,8 +179,8 @@ func controls(s Spec, l Layout) []string {
 	return line
 }
 
-// diskArguments build top -> d -> file. The top node does nothing,
-// but the mirror takes it while snapshots take the one below.
+// diskArguments build top -> low -> d -> file. The upper two only pass requests on: the mirror
+// and the activity log attach to top, and snapshots and moves to low.
 func diskArguments(i int, d Disk, file DiskFile) []string {
 	// Through the page cache with the guest's flushes honoured: safe on every
 	// file system, tmpfs too.
@@ -193,12 +193,13 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 	line := []string{
 		"-blockdev", fmt.Sprintf("driver=file,node-name=%s,filename=%s,aio=threads%s", node.File, escape(file.Path), common),
 		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Base, node.File, common, zeroes),
+		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Low, node.Base, common),
 	}
 	if d.Bus == BusTPM { // no device has it, and only in JSON can a drive name the node below it
-		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.Base)
+		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.Low)
 		return append(line, "-drive", "if=none,id="+tpm.Drive+",file="+escape(top)+common)
 	}
-	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.Base, common))
+	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.Low, common))
 }
 
 func nicArguments(s Spec, i int, n NIC, o Options) []string {

@@ -187,6 +187,8 @@ func (m *Machine) press(ctx context.Context) bool {
 			if err := m.execute(ctx, wake, nil); err != nil {
 				return err
 			}
+		case StateShutdown: // QEMU waits for the agent
+			return nil
 		case StateRunning:
 		default:
 			return fmt.Errorf("its state is %s", state)
@@ -200,6 +202,21 @@ func (m *Machine) press(ctx context.Context) bool {
 		m.log.Info("the guest does not react to a shutdown request", "error", err)
 	}
 	return err == nil
+}
+
+// WaitAfterShutdown tells QEMU whether to wait for Quit when the guest has shut down.
+func (m *Machine) WaitAfterShutdown(ctx context.Context, wait bool) error {
+	ctx, cancel := context.WithTimeout(ctx, answer)
+	defer cancel()
+	return m.monitor.Execute(ctx, "set-action", map[string]any{"shutdown": map[bool]string{false: "poweroff", true: "pause"}[wait]}, nil)
+}
+
+// Quit ends a QEMU that waits after the guest's shutdown.
+func (m *Machine) Quit(ctx context.Context) error {
+	if err := m.execute(ctx, "quit", nil); !errors.Is(err, qmp.ErrClosed) { // QEMU may exit before it answers
+		return err
+	}
+	return nil
 }
 
 // Kill ends QEMU at once, as if the power was cut, and waits until it is gone.

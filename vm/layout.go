@@ -36,7 +36,7 @@ func NewLayout(stateDir, runtimeDir, ramDir, uuid string) Layout {
 
 // Check refuses directories too deep for unix sockets.
 func (l Layout) Check() error {
-	for _, path := range []string{l.AgentQMP(), l.GuardQMP(), l.Serial(), l.GuestAgent(), l.Guard(), l.VNC(), l.Backing()} {
+	for _, path := range []string{l.AgentQMP(), l.GuardQMP(), l.Serial(), l.GuestAgent(), l.Guard(), l.VNC(), l.Backing(), l.Sentinel()} {
 		if len(path) >= maxSocket {
 			return fmt.Errorf("socket path %s has %d characters, a unix socket takes %d: use a shorter runtime directory",
 				path, len(path), maxSocket-1)
@@ -65,6 +65,12 @@ func (l Layout) VNC() string { return filepath.Join(l.Runtime, "vnc.sock") }
 
 // Guard is the socket of the guard.
 func (l Layout) Guard() string { return filepath.Join(l.Runtime, "guard.sock") }
+
+// Sentinel is the socket at which the guard watches the server of the activity log.
+func (l Layout) Sentinel() string { return filepath.Join(l.Runtime, "watch.sock") }
+
+// ActivityLog is the file that the guard removes when nobody serves it.
+func (l Layout) ActivityLog() string { return filepath.Join(l.State, "activity.log") }
 
 // Seed is the disk from which cloud-init sets the guest up, if it has one.
 func (l Layout) Seed() string { return filepath.Join(l.Runtime, "seed.iso") }

@@ -86,6 +86,7 @@ func (m *Machine) join(ctx context.Context, monitor Monitor) error {
 	w := watcher{machine: m, events: events, tracker: life.Tracker{State: state, Reported: state}}
 	w.tracker.Ending.Panicked = state == StatePanicked
 	w.tracker.IOError = state == StateIOError
+	w.tracker.Ending.DiskError = state == StateIOError
 	go func() {
 		defer close(m.finished)
 		defer m.feed.Close()

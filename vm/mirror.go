@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"vmctl/vm/blocks"
+	"vmctl/vm/qmp"
 )
 
 // Mirror makes the machine's. Nothing is asked of QEMU yet.
@@ -13,6 +14,20 @@ func (m *Machine) Mirror(target, export string) *blocks.Mirror {
 		mirror.Disks = append(mirror.Disks, d.Name)
 	}
 	return mirror
+}
+
+// Tracking returns the dirty bitmaps and the activity log filters of the machine's disks. Nothing
+// is asked of QEMU yet.
+func (m *Machine) Tracking(intent, export string) *blocks.Tracking {
+	return m.tracking(lateMonitor{m}, intent, export)
+}
+
+func (m *Machine) tracking(monitor qmp.Executor, intent, export string) *blocks.Tracking {
+	t := &blocks.Tracking{Monitor: monitor, Intent: intent, Export: export, Disks: m.Views()}
+	for i := range t.Disks {
+		t.Disks[i].Monitor = monitor
+	}
+	return t
 }
 
 // lateMonitor is the monitor that a machine found running will have; see Found.

@@ -128,6 +128,8 @@ type Protection struct {
 	// ResyncRate bounds how many bytes of its disks a second are compared with, and
 	// sent to, a replica that is made whole; 0: no bound.
 	ResyncRate Size `yaml:"resync_rate,omitempty" json:"resync_rate,omitempty" msgpack:"resync_rate,omitempty"`
+	// HotSet limits the activity log: how much of the disks a resync compares after a crash.
+	HotSet Size `yaml:"hot_set,omitempty" json:"hot_set,omitempty" msgpack:"hot_set,omitempty"`
 	// LatencySeconds is how long what the guest sends may be held, in the middle; with ProtectFT.
 	LatencySeconds float64 `yaml:"latency_seconds,omitempty" json:"latency_seconds,omitempty" msgpack:"latency_seconds,omitempty"`
 	// MaxSlowdown is for how much of its time, in percent, the guest may stand still for that;
@@ -144,6 +146,9 @@ func (p Protection) Resumes() bool { return p.Level == ProtectResume || p.Level 
 func (p Protection) Latency() time.Duration {
 	return time.Duration(either(p.LatencySeconds, defaultLatency) * float64(time.Second))
 }
+
+// HotSetLimit returns the limit of the activity log in bytes.
+func (p Protection) HotSetLimit() int64 { return int64(either(p.HotSet, 4*GiB)) }
 
 // Interval is the time between two checkpoints.
 func (p Protection) Interval() time.Duration {

@@ -35,6 +35,9 @@ type Request struct {
 	// Guarded, if set, is called as soon as there is a guard, which has a lease to
 	// keep: QEMU may take longer to come up than that lasts.
 	Guarded func(Guard)
+	// Tracked, if set, has QEMU record every write to the disks in a dirty bitmap. It is called
+	// before the guest can write, unless QEMU waits for a state.
+	Tracked func() error
 }
 
 // Start runs a guest that Create made, or with Options.Incoming a QEMU that
@@ -92,7 +95,8 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 	}
 	// For synchronous tracking QEMU briefly holds /dev/userfaultfd, and no guest code runs until then.
 	tracking := p.trackingMode()
-	held := tracking == uffd.Sync && !r.Options.Paused && !r.Options.Incoming
+	tracked := r.Tracked != nil && len(r.Spec.Disks) > 0
+	held := (tracking == uffd.Sync || tracked) && !r.Options.Paused && !r.Options.Incoming
 	r.Options.Paused = r.Options.Paused || held
 	launch := launchOf(r)
 	if launch.Jail, err = jailOf(p, r); err != nil {
@@ -116,7 +120,12 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 		return nil, fmt.Errorf("%w: %w", errLaunch, err)
 	}
 	m := Found(p, r.Spec, r.Layout, warden)
-	if err = m.prepareTracking(ctx, monitor, tracking); err == nil && held {
+	if err = m.prepareTracking(ctx, monitor, tracking); err == nil && tracked {
+		if _, err = m.tracking(monitor, "", "").Rotate(ctx); err == nil && !r.Options.Incoming {
+			err = r.Tracked()
+		}
+	}
+	if err == nil && held {
 		err = monitor.Execute(ctx, "cont", nil, nil)
 	}
 	if err != nil {
@@ -211,7 +220,7 @@ func prepareRuntime(l Layout) error {
 
 func clearRuntime(l Layout) error {
 	return errors.Join(removeFile(l.AgentQMP()), removeFile(l.GuardQMP()), removeFile(l.Serial()),
-		removeFile(l.GuestAgent()), removeFile(l.VNC()), removeFile(l.Seed()), removeFile(l.TPMSocket()), removeFile(l.GuardConfig()), removeFile(l.Distrusted()))
+		removeFile(l.GuestAgent()), removeFile(l.VNC()), removeFile(l.Seed()), removeFile(l.TPMSocket()), removeFile(l.GuardConfig()), removeFile(l.Distrusted()), removeFile(l.Sentinel()))
 }
 
 func attachNICs(n Network, s Spec, same bool, undo *undoList) error {
@@ -286,6 +295,7 @@ func launchOf(r Request) guard.Launch {
 		Standby:    r.Options.Incoming,
 		Isolation:  guard.Isolation(r.Spec.Isolation),
 		Limits:     r.Limits,
+		Sentinel:   &guard.Sentinel{Socket: l.Sentinel(), File: l.ActivityLog()},
 	}
 }
 

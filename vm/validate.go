@@ -159,6 +159,9 @@ func (s Spec) checkBoot(f *findings) {
 
 func (s Spec) checkProtection(f *findings) {
 	p := s.Protection
+	if p.HotSet != 0 && (p.HotSet < 64*MiB || p.HotSet > 256*GiB) {
+		f.add("protection hot_set %v: use 64M to 256G", p.HotSet)
+	}
 	if p.ResyncRate != 0 && p.ResyncRate < MiB {
 		f.add("protection resync_rate %v: use at least 1M, or 0 for no bound", p.ResyncRate)
 	}

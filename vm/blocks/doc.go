@@ -1,9 +1,9 @@
 // Package blocks knows what QEMU calls the parts of a guest's disks, and has a disk of a
 // running guest move to another file.
 //
-//	device -> top (raw, no options) -> d (raw|qcow2) -> f (the file)
+//	device -> top (raw) -> [activity log filter] -> low (raw) -> d (raw|qcow2) -> f (the file)
 //
-// The top node stays, with the mirror that it has; what is below it is exchanged. So a
+// The top node stays, with the mirror that it has; what is below low is exchanged. So a
 // guest is protected all the time: the disk's content does not change.
 //
 // It must not know of guests or their directories: it gets a disk's number and paths.

@@ -14,6 +14,7 @@ type object = map[string]any
 // Nodes are QEMU's names of the parts of a disk.
 type Nodes struct {
 	Top  string // what the device uses and a mirror takes
+	Low  string // what views and moves reopen, so that the activity log's filter stays above them
 	Base string // what holds the content
 	File string
 }
@@ -25,7 +26,7 @@ func First(disk int) Nodes { return named(disk, "") }
 func second(disk int) Nodes { return named(disk, "b") }
 
 func named(disk int, suffix string) Nodes {
-	return Nodes{fmt.Sprintf("top%d", disk), fmt.Sprintf("d%d%s", disk, suffix), fmt.Sprintf("f%d%s", disk, suffix)}
+	return Nodes{fmt.Sprintf("top%d", disk), fmt.Sprintf("low%d", disk), fmt.Sprintf("d%d%s", disk, suffix), fmt.Sprintf("f%d%s", disk, suffix)}
 }
 
 // node is one as QEMU lists it.
@@ -81,10 +82,19 @@ func list(ctx context.Context, monitor qmp.Executor) (map[string]node, error) {
 	return byName, nil
 }
 
+// anchor returns the node whose child views and moves replace. A QEMU that an earlier version
+// has started has no Low node.
+func anchor(there map[string]node, disk int) string {
+	if nodes := First(disk); there[nodes.Low].Name == "" {
+		return nodes.Top
+	}
+	return First(disk).Low
+}
+
 // present are the nodes that a disk uses, and those that it does not.
 func present(there map[string]node, disk int) (used, unused Nodes) {
 	used, unused = First(disk), second(disk)
-	if other, ok := there[unused.File]; ok && other.File == there[used.Top].path() {
+	if other, ok := there[unused.File]; ok && other.File == there[anchor(there, disk)].path() {
 		return unused, used
 	}
 	return used, unused

@@ -22,7 +22,7 @@ func (d Disk) Settle(ctx context.Context, path string) (is, format string, err e
 	}
 	used, unused := present(there, d.Number)
 	if there[used.File].File != path && there[unused.File].File == path && there[unused.Base].Name != "" {
-		if used, unused, err = d.exchange(ctx, used, unused); used.Top == "" {
+		if used, unused, err = d.exchange(ctx, anchor(there, d.Number), used, unused); used.Top == "" {
 			return "", "", err
 		}
 	}
@@ -32,7 +32,7 @@ func (d Disk) Settle(ctx context.Context, path string) (is, format string, err e
 
 // exchange has the disk of a guest that stands still go on in the other nodes, and says
 // which it uses and does not use then; none: that is not known.
-func (d Disk) exchange(ctx context.Context, from, to Nodes) (used, unused Nodes, err error) {
+func (d Disk) exchange(ctx context.Context, parent string, from, to Nodes) (used, unused Nodes, err error) {
 	var guest struct {
 		Running bool `json:"running"`
 	}
@@ -47,8 +47,7 @@ func (d Disk) exchange(ctx context.Context, from, to Nodes) (used, unused Nodes,
 	if err != nil {
 		return used, unused, err
 	}
-	top := d.common(object{"driver": "raw", "node-name": to.Top, "file": to.Base})
-	if d.do(ctx, "blockdev-reopen", object{"options": []object{top}}) == nil {
+	if d.do(ctx, "blockdev-reopen", object{"options": []object{d.raw(parent, to.Base)}}) == nil {
 		used, unused = to, from
 	} else {
 		there, err := list(ctx, d.Monitor)

@@ -16,7 +16,7 @@ import (
 // A view is a disk as it was at one instant, while the guest writes on. What the guest
 // overwrites is copied to a scratch file first:
 //
-//	device -> top -> c (copy-before-write) -> d -> f
+//	device -> low -> c (copy-before-write) -> d -> f
 //	                 `-> o (what d had) -> s (the scratch file)
 //	reader -> v (snapshot-access) -> c
 //
@@ -108,12 +108,16 @@ func (v Views) Prepare(ctx context.Context, tool disk.Tool, scratch string) erro
 // Begin has the prepared views be of this instant, which is the same for all. From now on it
 // is noted under this name what the guest writes.
 func (v Views) Begin(ctx context.Context, name string) error {
+	if len(v) == 0 {
+		return nil
+	}
+	there, err := list(ctx, v[0].Monitor)
+	if err != nil {
+		return err
+	}
 	var options []object
 	for _, d := range v {
-		options = append(options, d.top(d.filter()))
-	}
-	if len(options) == 0 {
-		return nil
+		options = append(options, d.raw(anchor(there, d.Number), d.filter()))
 	}
 	if err := v[0].do(ctx, "blockdev-reopen", object{"options": options}); err != nil {
 		return fmt.Errorf("keep the disks as they are: %w", err)
@@ -178,9 +182,9 @@ func (v Views) Forget(ctx context.Context, drop func(name string) bool) error {
 	return nil
 }
 
-// top are the options of a disk's top node above another one.
-func (d Disk) top(file string) object {
-	return d.common(object{"driver": "raw", "node-name": First(d.Number).Top, "file": file})
+// raw returns the options of one of the disk's pass-through nodes above a child.
+func (d Disk) raw(name, child string) object {
+	return d.common(object{"driver": "raw", "node-name": name, "file": child})
 }
 
 // Show exports the view of the i-th disk, and what was written since an earlier one if that
@@ -214,8 +218,7 @@ func (d Disk) showView(ctx context.Context, socket string, names Exports, earlie
 			return fmt.Errorf("read the disk as it was: %w", err)
 		}
 	}
-	server := object{"addr": object{"type": "unix", "data": object{"path": socket}}}
-	if err := d.do(ctx, "nbd-server-start", server); err != nil && !strings.Contains(err.Error(), "already running") {
+	if err := d.serve(ctx, socket); err != nil {
 		return fmt.Errorf("export the disk as it was: %w", err)
 	}
 	shown := map[string]string{names.View: d.view(), names.Now: used.Base, names.Old: d.old()}
@@ -275,7 +278,7 @@ func (d Disk) endView(ctx context.Context) error {
 	}
 	used, _ := present(there, d.Number)
 	// Without the filter this changes nothing.
-	if err := d.do(ctx, "blockdev-reopen", object{"options": []object{d.top(used.Base)}}); err != nil {
+	if err := d.do(ctx, "blockdev-reopen", object{"options": []object{d.raw(anchor(there, d.Number), used.Base)}}); err != nil {
 		return fmt.Errorf("end the view of a disk: %w", err)
 	}
 	for _, name := range []string{d.filter(), d.old(), d.scratch()} {

@@ -53,6 +53,8 @@ type Launch struct {
 	// A standby has no lease before Claim.
 	Isolation Isolation `json:"isolation,omitempty"`
 
+	Sentinel *Sentinel `json:"sentinel,omitempty"`
+
 	Limits Limits     `json:"limits"`
 	Jail   *jail.Jail `json:"jail,omitempty"` // nil: QEMU is the guard's user, and sees all
 	// StopTimeout is the time QEMU gets between SIGTERM and SIGKILL when the guard

@@ -80,13 +80,17 @@ func start(ctx context.Context, l *Launch, p *peers, log *slog.Logger) (*loop, e
 	if g.lease.expired(Now()) {
 		return nil, fmt.Errorf("start QEMU of %s: %w", l.Guest.Name, errPastDeadline)
 	}
+	sentinel, err := l.Sentinel.listen()
+	if err != nil {
+		log.Warn("the guest runs without an activity log", "error", err)
+	}
 	if g.child, err = spawn(l); err != nil {
 		return nil, err
 	}
 	if err := g.child.limit(l.Limits); err != nil {
 		log.Warn("QEMU runs without its limits", "error", err)
 	}
-	side.start(ctx, l.QMPSocket)
+	side.start(ctx, l.QMPSocket, sentinel)
 	if g.hard, err = harden(); err != nil {
 		side.note(slog.LevelWarn, "guard is not fully protected: "+err.Error(), 0)
 	}

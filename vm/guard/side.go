@@ -49,13 +49,16 @@ func newSide(log *slog.Logger) (*side, error) {
 }
 
 // start runs the goroutines until close.
-func (s *side) start(ctx context.Context, qmpSocket string) {
+func (s *side) start(ctx context.Context, qmpSocket string, watch *sentinel) {
 	inner, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s.stop = cancel
 	s.closed.Go(func() { s.signals(ctx, inner) })
 	s.closed.Go(func() { s.write(inner) })
 	s.closed.Go(func() { s.userfaults(inner) })
 	s.closed.Go(func() { s.resumer(inner, qmpSocket) })
+	if watch != nil {
+		s.closed.Go(func() { watch.run(inner, s.log) })
+	}
 }
 
 // close waits for the goroutines, but not for ever: one may be stuck in a write to

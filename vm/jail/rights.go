@@ -15,6 +15,9 @@ const mayRead, mayWrite = 4, 2
 
 func own(path string, user int) error {
 	var stat unix.Stat_t
+	if unix.Stat(path, &stat) == nil && int(stat.Uid) == user && int(stat.Gid) == user {
+		return nil // chown would update the ctime, which seals a disk image
+	}
 	if err := cmp.Or(os.Chown(path, user, user), unix.Stat(path, &stat)); err != nil {
 		return err
 	}
@@ -54,6 +57,9 @@ func lend(path string, user int, may uint16) error {
 		if _, err := binary.Decode(data[4:n], binary.LittleEndian, list); err != nil {
 			return err
 		}
+	}
+	if mask&may == may && slices.Contains(list, entry{tagUser, may, uint32(user)}) {
+		return nil
 	}
 	list = slices.DeleteFunc(list, func(e entry) bool { return e.Tag == tagMask || e.Tag == tagUser && e.ID == uint32(user) })
 	for i, e := range list {

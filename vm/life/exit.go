@@ -38,7 +38,12 @@ type Exit struct {
 	Signal int       // 0 if QEMU exited
 	Time   time.Time // zero if unknown
 	Output string    // the last lines QEMU wrote
+	// DiskError is set if a disk or a block job has reported an I/O error.
+	DiskError bool
 }
+
+// Flushed reports whether QEMU completed, mirrored and flushed every write before it exited.
+func (e Exit) Flushed() bool { return e.Code == 0 && e.Signal == 0 && !e.DiskError }
 
 // String is one line for people.
 func (e Exit) String() string {
@@ -61,6 +66,7 @@ type Ending struct {
 	Failed    ExitReason // for which this process has given it up
 	Cause     string     // of QEMU's SHUTDOWN event
 	Panicked  bool
+	DiskError bool
 }
 
 // Exit puts what was seen together with what the guard recorded.
@@ -72,7 +78,7 @@ func (e Ending) Exit(record *guard.ExitRecord) Exit {
 		}
 		return exit
 	}
-	exit := Exit{Code: record.Code, Signal: record.Signal, Time: record.Time, Output: messageOf(record)}
+	exit := Exit{Code: record.Code, Signal: record.Signal, Time: record.Time, Output: messageOf(record), DiskError: e.DiskError}
 	switch {
 	case record.Reason == guard.ReasonRevoked || record.Reason == guard.ReasonExpired:
 		exit.Reason = ExitRevoked
@@ -106,13 +112,13 @@ func (e Ending) ExitOf(warden interface {
 	return e.Exit(nil)
 }
 
-// namedForFirmware is what QEMU says of each file that only its firmware is to find.
-var namedForFirmware = regexp.MustCompile(`(?m)^.*warning: externally provided fw_cfg item names.*\n?`)
+// harmless matches QEMU's warnings about firmware files and about the activity log's filter.
+var harmless = regexp.MustCompile(`(?m)^.*warning: (externally provided fw_cfg item names|The target block device doesn't provide information about the block size).*\n?`)
 
 // messageOf is QEMU's own last words, without its name on every line.
 func messageOf(record *guard.ExitRecord) string {
 	text := record.Message
-	if output := strings.TrimSpace(namedForFirmware.ReplaceAllString(record.Output, "")); output != "" {
+	if output := strings.TrimSpace(harmless.ReplaceAllString(record.Output, "")); output != "" {
 		if text != "" {
 			text += ": "
 		}

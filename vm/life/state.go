@@ -73,6 +73,7 @@ func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 	switch name {
 	case "STOP":
 		switch {
+		case t.State == StateShutdown:
 		case t.Ending.Panicked:
 			t.State = StatePanicked
 		case t.IOError:
@@ -87,7 +88,9 @@ func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 	case "SUSPEND":
 		t.State = StateSuspended
 	case "BLOCK_IO_ERROR":
-		t.IOError = t.IOError || detail.Action == "stop"
+		t.IOError, t.Ending.DiskError = t.IOError || detail.Action == "stop", true
+	case "BLOCK_JOB_ERROR":
+		t.Ending.DiskError = true
 	case "GUEST_PANICKED":
 		if detail.Action == "run" {
 			return "" // crash kernel takes over
@@ -100,6 +103,9 @@ func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 			return EventReset
 		}
 	case "SHUTDOWN":
+		if t.State == StateShutdown { // the agent ends a QEMU that has waited
+			return ""
+		}
 		t.Ending.Cause = detail.Reason
 		if detail.Reason == "guest-shutdown" {
 			t.State, t.Reported = StateShutdown, StateShutdown

@@ -1,0 +1,49 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+)
+
+// CopyData copies the data of a raw image, up to size, to an empty file, and skips its holes. It
+// refuses a copy that would leave the target's file system less than 2 % free.
+func CopyData(ctx context.Context, from string, to *os.File, size int64, progress func(done, total int64)) error {
+	total, err := Taken(from)
+	if err != nil {
+		return err
+	}
+	if free, all, err := Space(filepath.Dir(to.Name())); err == nil && free-all/50 < total {
+		return fmt.Errorf("the copy needs %d MiB, and %d MiB are free: %w", total>>20, free>>20, unix.ENOSPC)
+	}
+	source, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	buf := make([]byte, 4<<20)
+	for at, done := int64(0), int64(0); ; {
+		if at, err = source.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) || err == nil && at >= size {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		end, err := source.Seek(at, unix.SEEK_HOLE)
+		for end = min(end, size); at < end && err == nil; {
+			part := buf[:min(int64(len(buf)), end-at)]
+			if _, err = source.ReadAt(part, at); err == nil || err == io.EOF {
+				_, err = to.WriteAt(part, at)
+			}
+			at, done, err = at+int64(len(part)), done+int64(len(part)), errors.Join(err, context.Cause(ctx))
+			progress(min(done, total), total)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}

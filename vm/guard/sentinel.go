@@ -1,0 +1,106 @@
+package guard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+// Sentinel names a file that is valid only while an agent is connected to a socket. QEMU stops
+// waiting for the activity log when no agent serves it, so the log must be gone by then.
+type Sentinel struct {
+	Socket string `json:"socket"`
+	File   string `json:"file"`
+}
+
+// SentinelDelay is how long the file outlives the connection. If QEMU ends in that time, the
+// file stays.
+const SentinelDelay = time.Second
+
+type sentinel struct {
+	file     string
+	listener net.Listener
+}
+
+func (s *Sentinel) listen() (*sentinel, error) {
+	if s == nil {
+		return nil, nil
+	}
+	_ = os.Remove(s.Socket)
+	listener, err := net.Listen("unix", s.Socket)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(s.Socket, 0o600); err != nil {
+		return nil, errors.Join(err, listener.Close())
+	}
+	return &sentinel{s.File, listener}, nil
+}
+
+// run serves one agent at a time. It greets the next agent only after it has removed the file
+// of the previous one.
+func (s *sentinel) run(ctx context.Context, log *slog.Logger) {
+	defer s.listener.Close()
+	defer context.AfterFunc(ctx, func() { s.listener.Close() })()
+	for {
+		conn, err := s.listener.Accept()
+		if err != nil {
+			return
+		}
+		stop := context.AfterFunc(ctx, func() { conn.Close() })
+		var one [1]byte
+		if _, err := conn.Write(one[:]); err == nil {
+			_, _ = conn.Read(one[:])
+		}
+		stop()
+		conn.Close()
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(SentinelDelay):
+		}
+		if err := removeDurably(s.file); err != nil {
+			log.Error("cannot remove an activity log that nobody serves", "error", err)
+		}
+	}
+}
+
+func removeDurably(path string) error {
+	if err := os.Remove(path); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// ErrNoSentinel means that the guard was started by a version without sentinels.
+var ErrNoSentinel = errors.New("the guest was started by an earlier version of vmctl")
+
+// Watch connects to a sentinel. The caller may create the file until it closes the connection.
+func Watch(ctx context.Context, socket string) (io.Closer, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, ErrNoSentinel
+	}
+	if err != nil {
+		return nil, fmt.Errorf("connect to the guard's sentinel: %w", err)
+	}
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	if _, err = conn.Read(make([]byte, 1)); !stop() || err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("wait for the guard's sentinel: %w", errors.Join(context.Cause(ctx), err))
+	}
+	return conn, nil
+}
