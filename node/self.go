@@ -24,7 +24,7 @@ import (
 // backend is the agent as the API sees it.
 func (n *Node) backend() *api.Backend {
 	return &api.Backend{
-		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &commands.DiskMover{Commands: n.commands}, Holder: &commands.Holder{Commands: n.commands},
+		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &commands.DiskMover{Commands: n.commands}, Holder: &commands.Holder{Commands: n.commands},
 		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: measuresOf(n), Historian: n.history,
 		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: outlook.Outlook{Commands: n.commands},

@@ -24,22 +24,23 @@ const forwarded = "Vmctl-Forwarded-By"
 
 // Backend is everything the server calls.
 type Backend struct {
-	Node      string
-	Machines  Machines
-	Operator  Operator
-	Clusters  Clusters
-	Witnesses Witnesses
-	Observer  Observer
-	Hosts     Hosts
-	Thirds    Thirds
-	Verifier  Verifier
-	Migrator  Migrator
-	Resizer   Resizer
-	DiskMover DiskMover
-	Holder    Holder
-	Router    Router
-	Registrar Registrar
-	Log       *slog.Logger
+	Node         string
+	Machines     Machines
+	Operator     Operator
+	Clusters     Clusters
+	Witnesses    Witnesses
+	Observer     Observer
+	Hosts        Hosts
+	Thirds       Thirds
+	Verifier     Verifier
+	KeptExporter KeptExporter
+	Migrator     Migrator
+	Resizer      Resizer
+	DiskMover    DiskMover
+	Holder       Holder
+	Router       Router
+	Registrar    Registrar
+	Log          *slog.Logger
 
 	Snapshotter Snapshotter
 	Backups     BackupKeeper
@@ -252,6 +253,7 @@ func (b *Backend) machineRoutes(mux *routes) {
 	}
 	mux.HandleFunc("POST /v1/vms/{vm}/disks/{disk}/resize", b.atOwner(reply(b, b.resizeDisk)))
 	mux.HandleFunc("POST /v1/vms/{vm}/disks/{disk}/move", b.atOwner(b.moveDisk))
+	mux.HandleFunc("POST /v1/vms/{vm}/export-kept", b.exportKept)
 	mux.HandleFunc("POST /v1/vms/{vm}/verify", b.atOwner(b.verify))
 	mux.HandleFunc("POST /v1/vms/{vm}/migrate", b.atOwner(b.migrate))
 	mux.HandleFunc("POST /v1/vms/{vm}/try-ft", b.atOwner(b.tryHeld))

@@ -173,9 +173,11 @@ type Replica struct {
 	Trial            *Trial  `json:"trial,omitempty"` // with protection resume, as the owner says
 	// Standby says whether a standby QEMU is ready on that node. Empty means unknown:
 	// the node may run an older version.
-	Standby       string  `json:"standby,omitempty"`
-	StandbyReason string  `json:"standby_reason,omitempty"` // why there is none
-	Resync        *Resync `json:"resync,omitempty"`         // of the disks
+	Standby       string        `json:"standby,omitempty"`
+	StandbyReason string        `json:"standby_reason,omitempty"` // why there is none
+	Resync        *Resync       `json:"resync,omitempty"`         // of the disks
+	ActivityLog   *ActivityLog  `json:"activity_log,omitempty"`
+	Verifying     *Verification `json:"verifying,omitempty"` // the verification under way
 	// Lacks is what that node lacks to run the guest, such as a bridge: until it has it,
 	// the guest cannot be taken over.
 	Lacks string `json:"lacks,omitempty"`
@@ -197,6 +199,18 @@ type Resync struct {
 	ComparedBytes int64  `json:"compared_bytes"`
 	SentBytes     int64  `json:"sent_bytes"`
 	DirtyBytes    int64  `json:"dirty_bytes"`
+	// HoleBytes is the part of ComparedBytes that is a hole on both nodes, and was not read.
+	HoleBytes      int64  `json:"hole_bytes,omitempty"`
+	BytesPerSecond int64  `json:"bytes_per_second,omitempty"` // while it runs
+	Reason         string `json:"reason,omitempty"`           // why whole disks are compared
+}
+
+// ActivityLog bounds the resync after a crash of the owner: at most HotBytes are compared, and
+// what was written recently.
+type ActivityLog struct {
+	HotBytes   int64  `json:"hot_bytes"`
+	LimitBytes int64  `json:"limit_bytes"`
+	Reason     string `json:"reason,omitempty"` // why there is no log at present
 }
 
 // Values of Replica.Standby.

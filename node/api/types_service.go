@@ -86,4 +86,10 @@ type Kept struct {
 	Since Time   `json:"since"`
 	// ReplicaComplete: the node that took over had every acknowledged write.
 	ReplicaComplete bool `json:"replica_complete"`
+	// Blocks is set if disks are kept as the blocks in which they differ from the replica. An
+	// export turns them into images.
+	Blocks bool `json:"blocks,omitempty"`
+	// Inexact is set if the blocks no longer follow the replica: an export has the current
+	// content of the blocks that were written since.
+	Inexact bool `json:"inexact,omitempty"`
 }

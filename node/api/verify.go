@@ -16,6 +16,10 @@ type Verification struct {
 	DifferedBytes  int64  `json:"differed_bytes"`  // proved before the repair began
 	RepairedBytes  int64  `json:"repaired_bytes"`  // sent by the repair, which compares everything
 	UnsettledBytes int64  `json:"unsettled_bytes"` // not compared, because the guest kept writing there
+	// HoleBytes is the part of ComparedBytes that is a hole on both nodes, and was not read.
+	HoleBytes        int64   `json:"hole_bytes,omitempty"`
+	BytesPerSecond   int64   `json:"bytes_per_second,omitempty"`  // while disks are compared
+	RemainingSeconds float64 `json:"remaining_seconds,omitempty"` // an estimate for the disks
 	// The memory of a guest with checkpoints is compared after its disks, if the peer's version can.
 	MemoryComparedBytes int64 `json:"memory_compared_bytes,omitempty"`
 	MemoryDifferedBytes int64 `json:"memory_differed_bytes,omitempty"` // and were sent again
@@ -31,6 +35,14 @@ const (
 
 // Over says that it has ended.
 func (v Verification) Over() bool { return v.State == VerifyEqual || v.State == VerifyRepaired }
+
+// Progress returns the part of the disks' data that was compared, from 0 to 1.
+func (v Verification) Progress() float64 {
+	if v.TotalBytes <= v.HoleBytes {
+		return 1
+	}
+	return float64(v.ComparedBytes-v.HoleBytes) / float64(v.TotalBytes-v.HoleBytes)
+}
 
 // Verifier compares replicas with their owners. tell hears the progress and may
 // be called often.

@@ -129,6 +129,14 @@ func vmScreen(w *tabwriter.Writer, v api.VM) {
 	}
 	if r := v.Replica; r != nil {
 		fmt.Fprintf(w, "replica\ton %s, %s%s%s\n", r.Node, r.State, talk.Resync(r), because(r.Reason))
+		if r.State == "resync" && r.Resync != nil && r.Resync.Reason != "" {
+			fmt.Fprintf(w, "full resync\t%s\n", r.Resync.Reason)
+		}
+		if log := r.ActivityLog; log != nil && log.Reason != "" {
+			fmt.Fprintf(w, "activity log\tnone: %s\n", log.Reason)
+		} else if log != nil {
+			fmt.Fprintf(w, "activity log\t%s hot, limit %s\n", talk.Bytes(log.HotBytes), talk.Bytes(log.LimitBytes))
+		}
 		if r.Trial != nil && r.Trial.State != api.TrialLoads {
 			fmt.Fprintf(w, "resume\t%s\n", r.Trial.Why())
 		}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"path/filepath"
 	"text/tabwriter"
 	"time"
 
@@ -13,13 +14,19 @@ import (
 
 func vmKeptCommand() *cli.Command {
 	return &cli.Command{
-		Name: "kept", Usage: "list or remove old disks that a former owner kept", ArgsUsage: "NAME",
+		Name: "kept", Usage: "list, export or remove old disks that a former owner kept", ArgsUsage: "NAME",
 		Description: "When the host of a guest died and comes back after the takeover, it keeps the disks as it wrote them last. They may\n" +
 			"contain writes that the peer never received. If REPLICA is \"complete\", these are only writes after the last checkpoint.\n\n" +
+			"Raw disks become the replica in place, and only the blocks that differ are kept. --export turns them into images, on the\n" +
+			"node that has them. The images are exact until the guest runs on that node again or the blocks reach their limit.\n\n" +
 			"When the guest's replica is complete again, vmctl removes all but the two newest copies (kept-copies in the config\n" +
 			"file). Copies whose REPLICA was not complete stay for a week (kept-for). An event reports each removal.\n\n" +
-			"Examples:\n   vmctl vm kept till\n   vmctl vm kept till --rm 3",
-		Flags:  []cli.Flag{&cli.Uint64Flag{Name: "rm", Usage: "remove the disks of this `EPOCH`, on either node", DefaultText: "none"}},
+			"Examples:\n   vmctl vm kept till\n   vmctl vm kept till --export 3 --to /mnt/usb\n   vmctl vm kept till --rm 3",
+		Flags: []cli.Flag{
+			&cli.Uint64Flag{Name: "export", Usage: "write raw images of the disks of this `EPOCH`", DefaultText: "none"},
+			&cli.StringFlag{Name: "to", Usage: "the `DIRECTORY` for those images", Value: "."},
+			&cli.Uint64Flag{Name: "rm", Usage: "remove the disks of this `EPOCH`, on either node", DefaultText: "none"},
+		},
 		Action: vmKept,
 	}
 }
@@ -28,6 +35,12 @@ func vmKept(c *cli.Context) error {
 	args, err := talk.Arguments(c, "NAME")
 	if err != nil {
 		return err
+	}
+	if c.IsSet("export") && c.IsSet("rm") || c.IsSet("to") && !c.IsSet("export") {
+		return talk.Wrong(c, "use either --export, with or without --to, or --rm")
+	}
+	if c.IsSet("export") {
+		return vmKeptExport(c, args[0])
 	}
 	if c.IsSet("rm") {
 		if err := talk.Client(c).RemoveKept(c.Context, args[0], c.Uint64("rm"), false); err != nil {
@@ -47,9 +60,35 @@ func vmKept(c *cli.Context) error {
 			fmt.Fprintf(w, "%s has no kept disks\n", args[0])
 			return
 		}
-		fmt.Fprintln(w, "NODE\tEPOCH\tREPLICA\tSINCE\tSPACE\tPATH")
+		fmt.Fprintln(w, "NODE\tEPOCH\tREPLICA\tSINCE\tSPACE\tPATH\tKEPT AS")
 		for _, k := range kept {
-			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, talk.YesNo(k.ReplicaComplete, "complete", "-"), k.Since.Local().Format(time.DateTime), talk.Bytes(k.Bytes), k.Path)
+			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, talk.YesNo(k.ReplicaComplete, "complete", "-"), k.Since.Local().Format(time.DateTime), talk.Bytes(k.Bytes), k.Path,
+				talk.YesNo(k.Blocks, talk.YesNo(k.Inexact, "blocks, inexact", "blocks"), "images"))
+		}
+	})
+}
+
+func vmKeptExport(c *cli.Context, name string) error {
+	dir, err := filepath.Abs(c.String("to"))
+	if err != nil {
+		return err
+	}
+	live := talk.IsTerminal(c.App.ErrWriter)
+	result, err := talk.Client(c).ExportKept(c.Context, name, api.KeptExportOptions{Epoch: c.Uint64("export"), Directory: dir}, func(e api.KeptExport) error {
+		if live {
+			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", talk.YesNo(e.Done, "", fmt.Sprintf("%s of %s copied", talk.Bytes(e.DoneBytes), talk.Bytes(e.TotalBytes))))
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if !result.Exact {
+		fmt.Fprintln(c.App.ErrWriter, "vmctl: warning: the images are not exact: they have the kept blocks, and the current content of all others; check their file systems")
+	}
+	return talk.Show(c, result, func(w *tabwriter.Writer) {
+		for _, path := range result.Files {
+			fmt.Fprintln(w, path)
 		}
 	})
 }

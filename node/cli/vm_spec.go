@@ -45,6 +45,7 @@ func specFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "latency", Usage: "with ft: hold what the guest sends for `TIME` at the median, such as 25ms", DefaultText: otherwise("25ms")},
 		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: have it stand still for `PERCENT` of its time at most", DefaultText: otherwise("33, more if it mostly waits")},
 		&cli.StringFlag{Name: "degraded", Usage: "with ft and no peer: `ACTION` is run (packets leave at once) or hold", DefaultText: otherwise("run")},
+		&cli.StringFlag{Name: "hot-set", Usage: "limit the activity log to `SIZE`, which a resync compares after a crash", DefaultText: otherwise("4G")},
 		&cli.StringFlag{Name: "resync-rate", Usage: "limit a resync of its disks to `SIZE` per second; 0: no limit", DefaultText: otherwise("0")},
 		&cli.StringFlag{Name: "restart", Usage: "start the guest again on this node after it ended; `WHEN` is never, on-failure or always", DefaultText: otherwise("on-failure")},
 		&cli.StringFlag{Name: "on-crash", Usage: "where it starts after a crash; `FROM` is restart (boot), resume (last checkpoint), snapshot", DefaultText: otherwise("restart")},
@@ -125,6 +126,9 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	}
 	if c.IsSet("degraded") {
 		protection["degraded"] = c.String("degraded")
+	}
+	if c.IsSet("hot-set") {
+		protection["hot_set"] = c.String("hot-set")
 	}
 	if c.IsSet("resync-rate") {
 		protection["resync_rate"] = c.String("resync-rate")
@@ -215,7 +219,7 @@ func checkEmpty(c *cli.Context) error {
 		if value == "" {
 			return talk.Wrong(c, "--%s is empty; leave the flag out %s", name, talk.YesNo(c.Command.Name == "set", "to change nothing", "for the default"))
 		}
-		if name == "memory" || name == "resync-rate" {
+		if name == "memory" || name == "resync-rate" || name == "hot-set" {
 			size, err := vm.ParseSize(c.String(name))
 			if err != nil {
 				return talk.Wrong(c, "--%s: %v", name, err)

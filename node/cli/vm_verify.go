@@ -34,9 +34,9 @@ func vmVerify(c *cli.Context) error {
 		case talk.AsJSON(c):
 			return lines.Encode(v)
 		case live && !v.Over():
-			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", verifyProgress(v))
+			fmt.Fprintf(c.App.ErrWriter, "\r%-79s\r", verifyProgress(v))
 		case live:
-			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", "")
+			fmt.Fprintf(c.App.ErrWriter, "\r%-79s\r", "")
 		}
 		return nil
 	})
@@ -64,7 +64,8 @@ func verifyProgress(v api.Verification) string {
 	if v.MemoryComparedBytes > 0 {
 		return fmt.Sprintf("%s: %s of memory compared", v.VM, talk.Bytes(v.MemoryComparedBytes))
 	}
-	return fmt.Sprintf("%s: %s of %s compared", v.VM, talk.Bytes(v.ComparedBytes), talk.Bytes(v.TotalBytes))
+	return fmt.Sprintf("%s: %s of %s compared, %s", v.VM, talk.Bytes(v.ComparedBytes-v.HoleBytes), talk.Bytes(v.TotalBytes-v.HoleBytes),
+		talk.Progress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds))
 }
 
 // verifiedText is the outcome of a verification.

@@ -117,8 +117,8 @@ func (o *move) copyOff(ctx context.Context, bound time.Duration) error {
 		}
 	})()
 	return o.guest.Protect.CopyOff(ctx, func(now replicator.State) {
-		if o.said.Progress = 1; now.Total > 0 {
-			o.said.Progress = 1 - float64(now.Dirty)/float64(now.Total)
+		if o.said.Progress = 1; now.Total > now.Skipped {
+			o.said.Progress = 1 - float64(now.Dirty)/float64(now.Total-now.Skipped)
 		}
 		o.said.RemainingSeconds = now.Remaining(time.Now()).Seconds()
 		o.tell(o.said)

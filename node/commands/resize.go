@@ -139,10 +139,11 @@ func awaitAdopted(g *guest.Guest) {
 // taken over: its copy is the same bytes until then, and the new part is empty.
 func (c *Commands) growStopped(ctx context.Context, g *guest.Guest, i int, sizes []records.DiskSize, size int64) error {
 	spec := g.Spec()
+	g.Ledger().Verify()
 	if err := vm.GrowStopped(ctx, c.Host, spec.Disks[i], g.Disk(spec.Disks[i]), size); err != nil {
 		return err
 	}
-	if err := g.Protect.KeepSize(i, size); err != nil {
+	if err := errors.Join(g.Ledger().Reseal(spec.Disks[i].Name), g.Protect.KeepSize(i, size)); err != nil {
 		return err
 	}
 	if spec.Protection.Level == vm.ProtectNone || !c.Core.PeerHeard() {

@@ -32,13 +32,13 @@ const (
 func (c *Commands) KeepVerified(ctx context.Context) {
 	ticker := time.NewTicker(verifyLook)
 	defer ticker.Stop()
-	tried := map[string]time.Time{}
+	tried, unclean := map[string]time.Time{}, map[string]time.Time{}
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case now := <-ticker.C:
-			if g := c.dueForVerify(now, tried); g != nil {
+			if g := c.dueForVerify(now, tried, unclean); g != nil {
 				tried[g.ID] = now
 				c.verifyByItself(ctx, g)
 			}
@@ -57,7 +57,7 @@ func (c *Commands) verifyByItself(ctx context.Context, g *guest.Guest) {
 }
 
 // dueForVerify is one of this node's guests with a complete replica that is due.
-func (c *Commands) dueForVerify(now time.Time, tried map[string]time.Time) *guest.Guest {
+func (c *Commands) dueForVerify(now time.Time, tried, unclean map[string]time.Time) *guest.Guest {
 	for _, g := range c.Guests.List() {
 		s := g.Now()
 		counts, last := s.Mine() && s.Running() && s.Phase == state.Synced, s.Record.Created
@@ -67,6 +67,15 @@ func (c *Commands) dueForVerify(now time.Time, tried map[string]time.Time) *gues
 			last = last.Add(-spread(g.ID))
 		}
 		if counts && now.Sub(tried[g.ID]) >= verifyRetry && verifyIsDue(last, now) {
+			return g
+		}
+		// After an unclean end the guest gets one round to recover from it first.
+		if !counts || !g.Ledger().NeedsVerification() {
+			delete(unclean, g.ID)
+		} else if due, seen := unclean[g.ID]; !seen {
+			unclean[g.ID] = now
+		} else if now.After(due) {
+			unclean[g.ID] = now.Add(verifyRetry)
 			return g
 		}
 	}

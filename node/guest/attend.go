@@ -54,6 +54,9 @@ func (g *Guest) attend(ctx context.Context, m *state.Machine) {
 	parts.Wait()
 	end, ended := m.Ended()
 	m.Close()
+	if ended {
+		g.Protect.Ended(end)
+	}
 	g.Change(func(s *state.State) { s.Machine, s.Phase, s.Ending = nil, state.Unreplicated, ended })
 	if ended {
 		sweep(g)

@@ -128,7 +128,9 @@ func (g *Guest) standBy(ctx context.Context) {
 	if g.Now().Owner == "" {
 		why = "this node is not known to own the guest"
 	}
-	g.endLeft(role, why)
+	if g.endLeft(role, why); role.Err() == nil {
+		g.Protect.EndedUnseen()
+	}
 	g.sayKnown()
 	g.Standby.StandBy(role)
 }

@@ -70,6 +70,7 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 			return m, err
 		}
 	}
+	g.Protect.EndedUnseen()
 	if err := (Restoring{g}).finishStaged(); err != nil { // the next start tries again
 		g.Log.Error("cannot finish a restore that was interrupted", "error", err)
 	}

@@ -57,6 +57,9 @@ func (g Restoring) goOn(ctx context.Context) (*state.Machine, error) {
 // done twice. A snapshot without memory is used up then.
 func (g Restoring) take(restore records.Restore) error {
 	epoch := g.Now().Epoch
+	if err := g.Ledger().Invalidate("the disks were restored from snapshot " + restore.Name); err != nil {
+		return fmt.Errorf("restore %s: %w", g.Name(), err)
+	}
 	for _, staged := range restore.Staged {
 		if err := disk.Replace(staged.From, staged.To); err != nil {
 			return fmt.Errorf("restore %s: %w", g.Name(), err)

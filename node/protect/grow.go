@@ -19,7 +19,7 @@ const growAnswer = 10 * time.Second
 // Grow has a disk of the running guest made larger, and waits for that, not
 // for the replica. After an error it may be all the same; agreeOnSizes sees to it.
 func (s *Side) Grow(ctx context.Context, m *state.Machine, i int, size int64) error {
-	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large and all data was compared", s.guest.Spec().Disks[i].Name)
+	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[i].Name)
 	return s.between(ctx, m, why, func(ctx context.Context) error { return s.growNow(ctx, m, i, size) })
 }
 

@@ -65,7 +65,7 @@ func (s *Side) keepMirror(ctx context.Context, m *state.Machine, p *checkpoint.P
 		err = p.KeepMirror(bound)
 	}
 	if err != nil {
-		s.guest.Log.Info("the disk mirrors start again, and all data is compared", "reason", err)
+		s.guest.Log.Info("the disk mirrors start again", "reason", err)
 	}
 	return err == nil
 }

@@ -106,7 +106,7 @@ func (s *Moves) Move(ctx context.Context, m *state.Machine, r Relocation) error 
 	is := s.guest.Disk(s.guest.Spec().Disks[r.Disk])
 	switch {
 	case is == r.To:
-		return nil
+		return s.reseal(r)
 	case gone && r.Return: // the next sweep deletes only what this move has made
 		return errors.New("the guest does not run here any more")
 	case gone:
@@ -357,7 +357,16 @@ func (s *Moves) MoveStopped(ctx context.Context, r Relocation) error {
 		return err
 	}
 	r.Tell(taken, taken)
-	return s.guest.WritePlaceIf(still, s.relocate(r))
+	s.guest.Ledger().Verify()
+	if err := s.guest.WritePlaceIf(still, s.relocate(r)); err != nil {
+		return err
+	}
+	return s.reseal(r)
+}
+
+// reseal tells the ledger that the new file of a disk has the content of the old one.
+func (s *Moves) reseal(r Relocation) error {
+	return s.guest.Ledger().Reseal(s.guest.Spec().Disks[r.Disk].Name)
 }
 
 // Beside makes files that are to become disks of the guest, whatever it does meanwhile. fill

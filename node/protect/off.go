@@ -58,10 +58,15 @@ func (s *Side) copyDisks(ctx context.Context, sizes []records.DiskSize, tell fun
 	defer cancel()
 	done := make(chan struct{})
 	whole := sync.OnceFunc(func() { close(done); cancel() })
+	var copier *replicator.Replicator
 	options := replicator.Options{
 		Guest: s.guest.ID, Epoch: s.guest.Now().Epoch, Outdated: true, Degrade: s.detach,
-		Rate:   s.Pacer.diskRate,
-		InSync: func(context.Context) error { whole(); return nil },
+		Rate: s.Pacer.diskRate, Ledger: s.guest.Ledger(),
+		InSync: func(ctx context.Context) error {
+			copier.AwaitGeneration(ctx) // or the way back would compare everything
+			whole()
+			return nil
+		},
 	}
 	dir, err := os.MkdirTemp(s.host.Place.Runtime, "t-") // what a killed agent leaves of it, the next one removes
 	if err != nil {
@@ -76,8 +81,7 @@ func (s *Side) copyDisks(ctx context.Context, sizes []records.DiskSize, tell fun
 			Source: func(ctx context.Context) (replicator.Source, error) { return s.show(ctx, of, socket, false) },
 		})
 	}
-	copier, err := replicator.New(options, s.guest.Log)
-	if err != nil {
+	if copier, err = replicator.New(options, s.guest.Log); err != nil {
 		return err
 	}
 	defer task.Start(ctx, func(ctx context.Context) { _ = copier.Serve(ctx, nil) })()
@@ -125,7 +129,7 @@ func (s *Side) openOff(ctx context.Context, sizes []records.DiskSize, copier *re
 	if copier == nil {
 		return conn.Close()
 	}
-	return copier.Attach(ctx, conn, replicator.Peer{Replica: answer.Replica, Holds: answer.Holds})
+	return copier.Attach(ctx, conn, peerOf(answer))
 }
 
 // shown is a disk of a guest that is off, as the copier reads it.

@@ -19,7 +19,7 @@ const plugBound = 5 * time.Minute
 // What goes is gone before the record says so, and what comes is there after that: whoever finds the
 // guest in between only has to add what it lacks. The caller holds Op.
 func (s *Side) Plug(ctx context.Context, m *state.Machine, to vm.Spec) error {
-	return s.between(ctx, m, "its hardware has changed; the replica is outdated until all data was compared", func(ctx context.Context) error {
+	return s.between(ctx, m, "its hardware has changed; the replica is outdated until its next resync", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, plugBound)
 		defer cancel()
 		s.Instants.once.Lock()

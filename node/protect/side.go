@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -23,6 +25,7 @@ import (
 	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/blocks"
+	"vmctl/vm/guard"
 	"vmctl/vm/trial"
 )
 
@@ -69,6 +72,11 @@ type Side struct {
 	kind  string             // of the level that the protector was made for; Keep's
 	wish  wish
 	dirty dirtyLogs
+	// quiesced is set if the last protector has handed the guest over; Keep's, and then Ended's.
+	quiesced bool
+	delays   atomic.Bool // QEMU waits after the guest's shutdown
+	// background is the verification that no user waits for; nil: none runs.
+	background atomic.Pointer[background]
 
 	mu   sync.Mutex
 	lost string // why replication stopped last; empty: the replica was complete since
@@ -97,8 +105,11 @@ func (s *Side) Keep(ctx context.Context, m *state.Machine) {
 	s.Instants.endLeft(ctx, m)
 	s.Moves.found(ctx, m)
 	defer task.Start(ctx, func(ctx context.Context) { s.Output.follow(ctx, m) })()
+	defer task.Start(ctx, func(ctx context.Context) { s.finishShutdown(ctx, m) })()
 	letBegin(ctx, m)
+	s.delays.Store(false)
 	for ctx.Err() == nil {
+		s.delayExit(ctx, m)
 		s.agreeOnSizes(ctx, m)
 		level := s.level()
 		if s.guest.Now().Protector != nil && (s.kind != kindOf(level) || level == vm.ProtectNone) {
@@ -178,6 +189,7 @@ func (s *Side) End() {
 	}
 	s.guest.Change(func(s *state.State) { s.Protector = nil })
 	s.repaired(nil)
+	s.quiesced = protector.Quiesced()
 	if err := protector.Close(); err != nil {
 		s.guest.Log.Warn("cannot stop the protection cleanly", "error", err)
 	}
@@ -226,8 +238,7 @@ func (s *Side) protectWhile(ctx context.Context, m *state.Machine) {
 			retry = firstRetry
 		}
 		failed = s.countFailure(failed, err, silent, time.Now())
-		// Writes may have gone past a mirror that failed: never count the
-		// replica again before everything was compared.
+		// Writes may have gone past a mirror that failed. A new mirror has them compared.
 		mirrored = mirrored && !errors.Is(err, blocks.ErrMirror)
 		if err := s.detach(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
@@ -352,7 +363,11 @@ func (s *Side) openReplication(ctx context.Context, m *state.Machine, purpose st
 	if err != nil {
 		return nil, replicator.Peer{}, err
 	}
-	return conn, replicator.Peer{Replica: answer.Replica, Holds: answer.Holds}, nil
+	return conn, peerOf(answer), nil
+}
+
+func peerOf(answer records.OpenAnswer) replicator.Peer {
+	return replicator.Peer{Replica: answer.Replica, Holds: answer.Holds, Holes: answer.Holes, Ledger: answer.Ledger}
 }
 
 func (s *Side) interval() time.Duration { return s.guest.Spec().Protection.Interval() }
@@ -390,6 +405,9 @@ func (p Pacer) diskRate() int64 {
 // Listen serves the mirrors of a machine that was found, as far as they are known. It
 // comes before the first word to QEMU, which may hang until somebody does.
 func (s *Side) Listen(m *state.Machine) error {
+	if err := s.guest.Ledger().Adopt(); err != nil {
+		return err
+	}
 	now := s.guest.Now()
 	if m.Memory != nil || len(now.Place.Sizes) != len(now.Record.Spec.Disks) {
 		return nil
@@ -445,6 +463,11 @@ func (s *Side) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
 		Outdated: s.detachedIn(m.Epoch), Detached: func() bool { return s.detachedIn(m.Epoch) }, Degrade: s.detach, Synced: s.synced,
 		Share: s.host.Share, Pace: s.Pacer.now, Turns: s.host.Turns, PID: pid, Log: s.guest.Log,
 		DiskFiles: s.diskFiles,
+		Activity: &checkpoint.ActivityConfig{
+			Ledger: s.guest.Ledger(), Tracking: s.tracking(m),
+			Watch:  func(ctx context.Context) (io.Closer, error) { return guard.Watch(ctx, layout.Sentinel()) },
+			HotSet: func() int64 { return s.guest.Spec().Protection.HotSetLimit() },
+		},
 	}
 	for _, d := range s.disks {
 		config.Disks = append(config.Disks, checkpoint.Disk{Name: d.Name, Size: d.Size})
@@ -472,6 +495,9 @@ func (s *Side) synced(ctx context.Context) error {
 	text := fmt.Sprintf("the replica of %s is complete", name)
 	if protector != nil {
 		text += ": " + resyncText(protector.Disks())
+		if protector.Disks().Full {
+			s.noteVerified()
+		}
 	}
 	s.host.Journal.Record(events.Info, "replica-synced", name, text)
 	return nil

@@ -44,8 +44,9 @@ type Instant struct {
 	of      *Instants
 	machine *state.Machine // nil: it is off
 	dir     string         // of sockets, if it is off
+	inQEMU  []string       // earlier snapshots for which QEMU has a bitmap of their own
 	kept    bool           // there is a snapshot of it
-	id      string         // of the snapshot that is made of it, if it runs
+	id      string         // of the snapshot that is made of it
 }
 
 // viewsDir has what the guest has overwritten since an instant that is still looked at.
@@ -55,6 +56,7 @@ func (s *Instants) viewsDir() string { return filepath.Join(s.guest.Layout.State
 type Taking struct {
 	ID      string // of the snapshot
 	Memory  bool   // with it
+	Passing bool   // the snapshot is removed soon, so its changed blocks are not stored
 	Quiesce bool   // the guest's agent freezes its file systems meanwhile
 	// Usable says whether an earlier snapshot is there with its memory: then only what has changed
 	// since is copied.
@@ -78,6 +80,9 @@ func (s *Instants) Take(ctx context.Context, m *state.Machine, how Taking) (take
 	}
 	s.once.Lock()
 	defer s.once.Unlock()
+	if !how.Passing {
+		s.track(ctx, m, id)
+	}
 	spec, layout, take := s.guest.Spec(), s.guest.Layout, checkpoint.Take{
 		ID: id, Disks: func(ctx context.Context) error { return m.Views().Begin(ctx, id) },
 	}
@@ -111,8 +116,11 @@ func (i *Instant) Forget() { i.of.kept.Swap(nil).Close() }
 
 // TakeOff takes a guest that is off. Whoever starts it meanwhile is not kept from that: Same
 // says so then.
-func (s *Instants) TakeOff() (taken *Instant, err error) {
-	taken = &Instant{of: s, Still: checkpoint.Still{Time: time.Now(), RunState: string(vm.StateStopped)}}
+func (s *Instants) TakeOff(ctx context.Context, how Taking) (taken *Instant, err error) {
+	if !how.Passing {
+		s.track(ctx, nil, how.ID)
+	}
+	taken = &Instant{of: s, id: how.ID, Still: checkpoint.Still{Time: time.Now(), RunState: string(vm.StateStopped)}}
 	taken.dir, err = os.MkdirTemp(s.host.Place.Runtime, "t-") // what a killed agent leaves of it, the next one removes
 	return taken, errors.Join(err, taken.Same())
 }
@@ -169,15 +177,20 @@ func (i *Instant) Disk(ctx context.Context, number int) (shown snapshot.Shown, e
 
 // Earlier are the snapshots since which it is known what has changed on the disks.
 func (i *Instant) Earlier(ctx context.Context) ([]string, error) {
+	stored := i.of.guest.Ledger().Snapshots()
 	if i.machine == nil {
-		return nil, nil
+		return stored, nil
 	}
 	known, err := i.machine.Views().Since(ctx)
-	return slices.DeleteFunc(known, func(id string) bool { return id == i.id }), err
+	i.inQEMU = slices.DeleteFunc(known, func(id string) bool { return id == i.id })
+	return slices.Concat(i.inQEMU, stored), err
 }
 
 // Changed says where a disk may have changed since one of them.
 func (i *Instant) Changed(ctx context.Context, number int, earlier string) (repository.Extents, error) {
+	if !slices.Contains(i.inQEMU, earlier) {
+		return i.tracked(ctx, number, earlier)
+	}
 	socket := run.ExportSocket(i.of.guest.Layout)
 	names, err := i.machine.Views().Show(ctx, number, socket, earlier)
 	if err != nil {
@@ -199,14 +212,20 @@ func (i *Instant) Kept(ctx context.Context) error {
 		i.of.kept.Swap(i.Baseline).Close()
 		i.Baseline = nil
 	}
+	err := i.of.guest.Ledger().Keep(i.id, nil)
 	if i.machine == nil {
-		return nil
+		return err
 	}
-	return i.machine.Views().Forget(ctx, func(id string) bool { return id != i.id })
+	i.of.side.delayExit(ctx, i.machine)
+	if p := i.of.guest.Now().Protector; p != nil {
+		p.ShareChanges()
+	}
+	return errors.Join(err, i.machine.Views().Forget(ctx, func(id string) bool { return id != i.id }))
 }
 
 // Close lets go of what was taken.
 func (i *Instant) Close(ctx context.Context) error {
+	i.of.guest.Ledger().Untrack(i.id)
 	if i.machine == nil {
 		return os.RemoveAll(i.dir)
 	}

@@ -13,7 +13,7 @@ import (
 // A disk returns to the user's file by an ordinary move. The outdated file is renamed first,
 // and is deleted only when the disk is complete under its name.
 
-// background is a move that no user waits for.
+// background is a move or a verification that no user waits for.
 type background struct {
 	cancel context.CancelFunc
 	done   chan struct{}

@@ -40,7 +40,27 @@ func (s *Side) Verify(ctx context.Context, tell func(api.Verification), gently b
 		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.Phase).
 			WithHint("vmctl already compares such a replica. To wait for it, use `vmctl vm wait %s --state synced`.", name)
 	}
-	return s.verify(ctx, now.Protector, tell, gently)
+	if gently {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithCancel(ctx)
+		this := &background{cancel, make(chan struct{})}
+		s.background.Store(this)
+		defer func() { cancel(); s.background.Store(nil); close(this.done) }()
+	} else if other := s.background.Load(); other != nil { // the user's comes first
+		other.cancel()
+		<-other.done
+	}
+	shown := false
+	defer func() {
+		if shown {
+			s.guest.Note(func(s *state.State) { s.Verifying = nil })
+		}
+	}()
+	return s.verify(ctx, now.Protector, func(v api.Verification) {
+		shown = true
+		s.guest.Note(func(s *state.State) { s.Verifying = &v })
+		tell(v)
+	}, gently)
 }
 
 func (s *Side) verify(ctx context.Context, p *checkpoint.Protector, tell func(api.Verification), gently bool) (api.Verification, error) {
@@ -59,11 +79,15 @@ func (s *Side) verify(ctx context.Context, p *checkpoint.Protector, tell func(ap
 			return
 		}
 		told = time.Now()
-		v.ComparedBytes, v.TotalBytes, v.UnsettledBytes = now.Compared, now.Total, now.Unsettled
-		tell(v)
+		v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.HoleBytes = now.Compared, now.Total, now.Unsettled, now.Skipped
+		progress := v
+		if rate := float64(now.Compared-now.Skipped) / told.Sub(began).Seconds(); rate > 0 && told.Sub(began) > time.Second {
+			progress.BytesPerSecond, progress.RemainingSeconds = int64(rate), float64(now.Total-now.Compared)/rate
+		}
+		tell(progress)
 	})
 	v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.DifferedBytes = found.Compared, found.Total, found.Unsettled, found.Differed()
-	if len(found.Differs) > 0 {
+	if v.HoleBytes = found.Skipped; len(found.Differs) > 0 {
 		v.State = api.VerifyRepairing
 	}
 	switch {
@@ -79,6 +103,7 @@ func (s *Side) verify(ctx context.Context, p *checkpoint.Protector, tell func(ap
 			return v, err
 		}
 	}
+	s.noteVerified()
 	if err := s.verifyMemory(ctx, p, &v, tell, gently); err != nil {
 		return v, err
 	}

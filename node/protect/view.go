@@ -21,15 +21,14 @@ func View(now state.State, heard bool) api.Replica {
 		return view
 	}
 	disks := now.Protector.Disks()
-	view.Resync = resyncView(disks)
+	view.Resync, view.Verifying = resyncView(disks), now.Verifying
+	if log := now.Protector.Activity(); log != nil {
+		view.ActivityLog = &api.ActivityLog{HotBytes: log.Hot, LimitBytes: now.Record.Spec.Protection.HotSetLimit(), Reason: log.Reason}
+	}
 	if now.Phase != state.Resync || disks.Phase == replicator.Detached {
 		return view
 	}
-	view.Progress = 1
-	if disks.Total > 0 {
-		view.Progress = float64(disks.Compared) / float64(disks.Total)
-	}
-	view.RemainingSeconds = disks.Remaining(time.Now()).Seconds()
+	view.Progress, view.RemainingSeconds = disks.Progress(), disks.Remaining(time.Now()).Seconds()
 	return view
 }
 
@@ -43,16 +42,23 @@ func resyncView(s replicator.State) *api.Resync {
 	if s.Full {
 		kind = api.ResyncFull
 	}
-	return &api.Resync{Kind: kind, TotalBytes: s.Total, ComparedBytes: s.Compared, SentBytes: s.Sent, DirtyBytes: s.Dirty}
+	return &api.Resync{Kind: kind, TotalBytes: s.Total, ComparedBytes: s.Compared, SentBytes: s.Sent, DirtyBytes: s.Dirty,
+		HoleBytes: s.Skipped, BytesPerSecond: int64(s.Rate(time.Now())), Reason: s.Reason}
 }
 
 // resyncText says what a resync that is over was about.
 func resyncText(s replicator.State) string {
+	because := ""
+	if s.Reason != "" {
+		because = ", because " + s.Reason
+	}
 	switch {
 	case s.Phase == replicator.Detached || s.Total == 0 && !s.Full:
 		return "nothing had to be compared"
 	case s.Full:
-		return fmt.Sprintf("all %d bytes of its disks were compared, %d sent", s.Total, s.Sent)
+		return fmt.Sprintf("all %d bytes of its disks were compared, %d sent%s", s.Total, s.Sent, because)
+	case because != "":
+		return fmt.Sprintf("%d bytes were compared, %d sent%s", s.Total, s.Sent, because)
 	}
 	return fmt.Sprintf("%d bytes that changed in the meantime were compared, %d sent", s.Total, s.Sent)
 }

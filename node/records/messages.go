@@ -1,6 +1,7 @@
 package records
 
 import (
+	"vmctl/snapshot/ledger"
 	"vmctl/snapshot/wire"
 )
 
@@ -44,6 +45,9 @@ func (g Guest) Has(r Revision) bool {
 type OpenAnswer struct {
 	Replica []byte `msgpack:"replica"`         // which one it is
 	Holds   bool   `msgpack:"holds,omitempty"` // it keeps what it has during a resync
+	Holes   bool   `msgpack:"holes,omitempty"` // it reports the holes of its images
+	// Ledger describes the replica's generation; nil: the peer's version has none.
+	Ledger *ledger.Report `msgpack:"ledger,omitempty"`
 }
 
 // KindBootPart is a part of a boot file, of BootPart bytes at most; an empty one says

@@ -62,6 +62,9 @@ func (r Guest) words() int {
 	if r.Spec.Recovery.Pinned {
 		n++
 	}
+	if r.Spec.Protection.HotSet != 0 {
+		n++
+	}
 	return n
 }
 
@@ -116,8 +119,17 @@ type Place struct {
 	Unused []string `msgpack:"unused,omitempty"`
 	// Restore is a snapshot that the guest is to go on from; nil: there is none.
 	Restore *Restore `msgpack:"restore,omitempty"`
+	// Retained is set while the replica and the kept blocks of an epoch give that epoch's disks.
+	Retained *Retained `msgpack:"retained,omitempty"`
 	// Standing: the running guest stands still until its disk is in the file on record.
 	Standing bool `msgpack:"standing,omitempty"`
+}
+
+// Retained describes the kept blocks that follow the replica.
+type Retained struct {
+	Epoch    uint64 `msgpack:"epoch"`
+	Resynced bool   `msgpack:"resynced"` // all blocks that had diverged are kept
+	Diverged int64  `msgpack:"diverged"` // their bytes
 }
 
 // DiskSize is the size of a disk in bytes.

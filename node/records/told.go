@@ -39,4 +39,7 @@ type Kept struct {
 	// Whole: the node that took over had every acknowledged write. What it lacks is what
 	// any takeover loses.
 	Whole bool `msgpack:"whole,omitempty"`
+	// Blocks and Inexact are described in api.Kept.
+	Blocks  bool `msgpack:"blocks,omitempty"`
+	Inexact bool `msgpack:"inexact,omitempty"`
 }

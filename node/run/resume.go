@@ -105,6 +105,9 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 	if err := saved.Final(ctx); err != nil {
 		return err
 	}
+	if err := g.Ledger().BeginRun(); err != nil {
+		return err
+	}
 	if saved.Runs() {
 		if err := m.Continue(ctx); err != nil {
 			return fmt.Errorf("continue the guest: %w", err)

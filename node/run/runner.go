@@ -48,6 +48,7 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 	options.Paused = options.Paused || gated
 	request := r.Request(g, epoch, s.Deadline, options)
 	request.Guarded = func(guard vm.Guard) { m.Release = r.KeepLease(g, guard, epoch) }
+	g.Ledger().Verify()
 	var err error
 	if m.Machine, err = vm.Start(ctx, r.Platform, request); err != nil {
 		if m.Release != nil {
@@ -74,7 +75,7 @@ func (r *Runner) Request(g *state.Guest, epoch uint64, deadline int64, options v
 	return vm.Request{
 		Spec: g.Spec(), Layout: g.Placed(), Host: r.Host, Options: options,
 		UsedDisks: r.UsedDisks(g.ID), Epoch: epoch, DeadlineNS: deadline,
-		Limits: guard.Limits{OOMScoreAdj: new(guestScore)},
+		Limits: guard.Limits{OOMScoreAdj: new(guestScore)}, Tracked: g.Ledger().BeginRun,
 	}
 }
 
@@ -83,6 +84,9 @@ func ExportSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "nbd.soc
 
 // MirrorSocket is where the agent takes what QEMU writes to the disks.
 func MirrorSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "mirror.sock") }
+
+// IntentSocket is where the agent serves the activity log.
+func IntentSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "intent.sock") }
 
 // MapFile says which chunks of the disks may differ from the replica. It is of no
 // use after a boot, or to another QEMU.
@@ -101,7 +105,7 @@ func (r *Runner) Sweep(g *state.Guest) {
 // Forget removes what no other QEMU of the guest may find. The next start sees to the rest.
 func (r *Runner) Forget(g *state.Guest) {
 	var err error
-	for _, path := range []string{ExportSocket(g.Layout), MirrorSocket(g.Layout), MapFile(g.Layout)} {
+	for _, path := range []string{ExportSocket(g.Layout), MirrorSocket(g.Layout), IntentSocket(g.Layout), MapFile(g.Layout)} {
 		if failed := os.Remove(path); !errors.Is(failed, os.ErrNotExist) {
 			err = errors.Join(err, failed)
 		}

@@ -347,6 +347,9 @@ func (s Ahead) receive(ctx context.Context, taking ha.TakeOver, a *arrival, m *s
 	err := s.takeDisks(ctx, taking.Epoch, func(p *records.Place) {
 		p.Resuming, p.Arriving = was, &a.memory
 	})
+	if err == nil {
+		err = s.guest.Ledger().BeginRun()
+	}
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,10 @@ func (s *Side) discard() {
 	s.closeLocked()
 	err := os.RemoveAll(s.guest.Layout.Boot())
 	if hasDisks(now.Place) {
-		if err = errors.Join(err, s.Remove(), s.removeMoved(now.Place), os.RemoveAll(s.guest.Layout.Disks())); err == nil {
+		if err = errors.Join(err, s.spareUnwanted(nil), s.guest.Ledger().Invalidate("")); err == nil {
+			err = errors.Join(s.Remove(), s.removeMoved(now.Place), os.RemoveAll(s.guest.Layout.Disks()))
+		}
+		if err == nil {
 			err = s.vacate()
 		}
 	}

@@ -23,7 +23,7 @@ func grows(place records.Place, request records.OpenRequest) bool {
 }
 
 // grow makes the disks of the replica larger. What it has, and what it could go back
-// to, stays: only the owner says when it counts, and he compares everything first.
+// to, stays: only the owner says when it counts, after a resync.
 // That the disks are to be larger is stored before the first of them is, so whoever
 // opens the replica after a crash makes the rest of them so.
 func (s *Side) grow(ctx context.Context, place records.Place, request records.OpenRequest) (*checkpoint.Replica, error) {
@@ -32,7 +32,9 @@ func (s *Side) grow(ctx context.Context, place records.Place, request records.Op
 			return nil, err
 		}
 	}
-	s.closeLocked()
+	if err := s.unseal(); err != nil {
+		return nil, err
+	}
 	err := s.guest.WritePlace(func(p *records.Place) {
 		p.Was, p.Disks = p.Disks, request.Disks
 		if !request.Grow {

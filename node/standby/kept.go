@@ -16,6 +16,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/snapshot/checkpoint"
+	"vmctl/vm/disk"
 )
 
 // keptPrefix begins the names of the directories that have a former owner's
@@ -46,6 +47,8 @@ func (s *Side) Kept() ([]records.Kept, error) {
 		if err := measure(&k); err != nil {
 			return nil, fmt.Errorf("read the kept disks: %w", err)
 		}
+		retained := s.guest.Now().Place.Retained
+		k.Inexact = k.Blocks && (retained == nil || retained.Epoch != epoch)
 		list = append(list, k)
 	}
 	slices.SortFunc(list, func(a, b records.Kept) int { return cmp.Compare(b.Epoch, a.Epoch) })
@@ -68,7 +71,7 @@ func measure(k *records.Kept) error {
 		if isMoved(path) && syscall.Stat(path, &stat) != nil {
 			return nil // its file system is away
 		}
-		k.Bytes += stat.Blocks * 512
+		k.Bytes, k.Blocks = k.Bytes+stat.Blocks*512, k.Blocks || strings.HasSuffix(path, divergedSuffix)
 		if path == k.Path {
 			k.Since = time.Unix(stat.Ctim.Unix())
 		}
@@ -78,8 +81,8 @@ func measure(k *records.Kept) error {
 
 // makeRoom puts away what is where the replica's disks go: a former owner's
 // disks are kept, for they may hold writes that nobody else has. Those that he
-// gave away, and the owner has gone on with, become the replica's.
-func (s *Side) makeRoom(place records.Place, request records.OpenRequest, given bool) error {
+// gave away, and the owner has gone on with, become the replica's, and so do the reused ones.
+func (s *Side) makeRoom(place records.Place, request records.OpenRequest, given bool, reused []records.DiskSize) error {
 	s.closeLocked()
 	if err := s.Remove(); err != nil {
 		return err
@@ -92,12 +95,11 @@ func (s *Side) makeRoom(place records.Place, request records.OpenRequest, given 
 	if place.Epoch == 0 || given {
 		return nil
 	}
-	disks, name := s.guest.Layout.Disks(), s.guest.Name()
-	kept := filepath.Join(s.guest.Layout.State, fmt.Sprintf("%s%d", keptPrefix, place.Epoch))
-	if _, err := os.Stat(disks); errors.Is(err, os.ErrNotExist) {
+	disks, name, kept := s.guest.Layout.Disks(), s.guest.Name(), s.keptDir(place.Epoch)
+	if _, err := os.Stat(disks); errors.Is(err, os.ErrNotExist) && len(reused) == 0 {
 		return nil
 	}
-	if err := s.linkMoved(place.Moved); err != nil {
+	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkMoved(notReused(place.Moved, reused))); err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
 	if s.guest.EndedWhole(place.Epoch) {
@@ -105,12 +107,26 @@ func (s *Side) makeRoom(place records.Place, request records.OpenRequest, given 
 			return fmt.Errorf("keep the former owner's disks: %w", err)
 		}
 	}
-	if err := os.Rename(disks, kept); err != nil {
+	var err error
+	if len(reused) == 0 && disk.Missing(kept) {
+		err = os.Rename(disks, kept)
+	} else {
+		err = s.keepInPlace(kept, reused)
+	}
+	if err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
-	s.host.Journal.Record(events.Warning, "disks-kept", name, fmt.Sprintf("kept the old disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, place.Epoch, kept))
+	text := fmt.Sprintf("kept the old disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, place.Epoch, kept)
+	if len(reused) > 0 {
+		text += fmt.Sprintf(". Only the blocks that differ from the replica are kept: `vmctl vm kept %s --export %d` on this node gives exact images until the guest runs here again", name, place.Epoch)
+	}
+	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
 	s.host.Soon() // the peer shows them, too
 	return nil
+}
+
+func notReused(moved []records.MovedDisk, reused []records.DiskSize) []records.MovedDisk {
+	return slices.DeleteFunc(slices.Clone(moved), func(d records.MovedDisk) bool { return hasDisk(reused, d.Name) })
 }
 
 // RemoveKept removes kept disks; why is for the event, which comes first. A removal
@@ -120,12 +136,29 @@ func (s *Side) RemoveKept(k records.Kept, why string) error {
 	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the old disks of %s, epoch %d, which were kept in %s since %s (%d MiB): %s",
 		name, k.Epoch, k.Path, k.Since.Format(time.DateTime), k.Bytes>>20, why))
 	s.host.Journal.Flush()
+	if now := s.guest.Now(); now.Place.Retained != nil && now.Place.Retained.Epoch == k.Epoch {
+		if err := s.stopRetaining(); err != nil {
+			return fmt.Errorf("remove kept disks: %w", err)
+		}
+	}
 	gone := k.Path + goneSuffix
 	if err := os.Rename(k.Path, gone); err != nil {
 		return fmt.Errorf("remove kept disks: %w", err)
 	}
 	if err := removeKept(gone); err != nil {
 		return fmt.Errorf("remove kept disks: %w", err)
+	}
+	return nil
+}
+
+func (s *Side) stopRetaining() error {
+	s.replica.Lock()
+	defer s.replica.Unlock()
+	if err := s.guest.WritePlace(func(p *records.Place) { p.Retained = nil }); err != nil {
+		return err
+	}
+	if replica := s.guest.Now().Replica; replica != nil {
+		replica.StopRetaining()
 	}
 	return nil
 }

@@ -185,7 +185,7 @@ func TestKeptSaysWhetherTheReplicaWasComplete(t *testing.T) {
 		if err := os.MkdirAll(s.guest.Layout.Disks(), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.makeRoom(records.Place{Epoch: c.epoch}, records.OpenRequest{}, false); err != nil {
+		if err := s.makeRoom(records.Place{Epoch: c.epoch}, records.OpenRequest{}, false, nil); err != nil {
 			t.Fatal(err)
 		}
 		list, err := s.Kept()

@@ -76,7 +76,7 @@ func (s *Side) closeIfImageLost() {
 func (s *Side) releaseLost() error {
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()
-		err := s.Remove()
+		err := errors.Join(s.Remove(), s.endRetention(lost[0]+" was deleted or replaced"))
 		for _, path := range lost {
 			err = errors.Join(err, checkpoint.DiscardUndo(path))
 		}

@@ -42,7 +42,17 @@ func (s *Side) reconcile(ctx context.Context, request records.OpenRequest) (repl
 		return replica, err
 	}
 	s.noted("replica-rebuilt", fmt.Sprintf("rebuilding the replica of %s, because it cannot be opened: %s", s.guest.Name(), events.OneLine(err.Error())))
+	if err := s.guest.Ledger().Invalidate("the replica was damaged"); err != nil {
+		return nil, err
+	}
 	return s.rebuild(ctx, request)
+}
+
+// unseal closes the replica, and tells the ledger that vmctl is about to change its images.
+func (s *Side) unseal() error {
+	s.closeLocked()
+	_, err := s.guest.Ledger().Receive()
+	return err
 }
 
 // rejoin opens a replica that already has the requested disks.
@@ -55,12 +65,18 @@ func (s *Side) rejoin(ctx context.Context, place records.Place, request records.
 	return s.openLocked(ctx)
 }
 
-// rebuild makes a replica with a new identity and no checkpoint, so the owner compares all
-// data. Images that are here keep their content, and only what differs is sent. Each step
+// rebuild makes a replica with a new identity and no checkpoint. Images that are here keep
+// their content and their ledger, which says what the owner has to compare. Each step
 // goes by the files and not by the record, so an interrupted rebuild can be repeated.
 func (s *Side) rebuild(ctx context.Context, request records.OpenRequest) (*checkpoint.Replica, error) {
+	if err := s.unseal(); err != nil {
+		return nil, err
+	}
 	// What a move of a disk has left here must not be taken for it later.
 	if err := s.guest.SweepUnused(); err != nil {
+		return nil, err
+	}
+	if err := s.spareUnwanted(request.Disks); err != nil {
 		return nil, err
 	}
 	if err := s.releaseDetached(request); err != nil {
@@ -71,22 +87,29 @@ func (s *Side) rebuild(ctx context.Context, request records.OpenRequest) (*check
 	}
 	place := s.guest.Now().Place
 	left := s.leftAs(place, request)
-	files, err := s.replicaUserFiles(place, request)
+	retained, reused := place.Retained, []records.DiskSize(nil)
+	if place.Epoch != 0 && left == nil {
+		if retained, reused = nil, s.reusable(place, request); len(reused) > 0 {
+			retained = &records.Retained{Epoch: place.Epoch}
+		}
+	}
+	files, err := s.replicaUserFiles(place, request, reused)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.makeRoom(place, request, left != nil); err != nil {
+	if err := s.makeRoom(place, request, left != nil, reused); err != nil {
 		return nil, err
 	}
 	moved := place.Moved
 	if place.Epoch != 0 && left == nil {
-		moved = s.besideMoved(place.Moved)
+		inPlace := slices.DeleteFunc(slices.Clone(moved), func(d records.MovedDisk) bool { return !hasDisk(reused, d.Name) })
+		moved = append(inPlace, s.besideMoved(notReused(place.Moved, reused))...)
 	} else if err := s.dropUnwanted(place, request.Disks, left != nil); err != nil {
 		return nil, err
 	}
 	moved = s.imagesOf(s.withUserFiles(moved, place, files), request.Disks)
 	err = s.guest.WritePlace(func(p *records.Place) {
-		*p = records.Place{Replica: true, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.BootID(), Moved: moved, UserFiles: files}
+		*p = records.Place{Replica: true, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.BootID(), Moved: moved, UserFiles: files, Retained: retained}
 	})
 	if err == nil {
 		err = s.createUserFiles(place.Epoch)

@@ -62,7 +62,7 @@ func (h *Host) replicate(serve func(*checkpoint.Replica, context.Context, checkp
 				return records.OpenAnswer{}, nil
 			}
 			says, err := replica.Says()
-			return records.OpenAnswer{Replica: says.Replica, Holds: says.Holds}, err
+			return records.OpenAnswer{Replica: says.Replica, Holds: says.Holds, Holes: says.Holes, Ledger: says.Ledger}, err
 		})
 		if err == nil && !request.Grow {
 			err = serve(replica, ctx, conn)

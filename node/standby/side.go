@@ -185,7 +185,7 @@ func (s *Side) openLocked(ctx context.Context) (*checkpoint.Replica, error) {
 	config := checkpoint.ReplicaConfig{
 		UUID: s.guest.ID, Epoch: place.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
 		MaxRAM: func() int64 { return int64(s.guest.Spec().MemoryFile()) }, Room: func() int64 { return s.host.Room(s.guest) }, BootID: vm.BootID(), Log: s.guest.Log,
-		Silent: s.host.Silent, Heard: s.host.Heard, Noted: s.noted,
+		Silent: s.host.Silent, Heard: s.host.Heard, Noted: s.noted, Ledger: s.guest.Ledger(), Retention: s.retention(place),
 	}
 	for i, d := range place.Disks {
 		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size}
@@ -201,7 +201,11 @@ func (s *Side) openLocked(ctx context.Context) (*checkpoint.Replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(s.sayLeft(place, held), s.noteImages(place)); err != nil {
+	if r := place.Retained; r != nil && r.Resynced && place.BootID != vm.BootID() && !held.Content().Whole {
+		held.StopRetaining()
+		err = s.endRetention("this host lost power while the replica was written to")
+	}
+	if err := errors.Join(err, s.sayLeft(place, held), s.noteImages(place)); err != nil {
 		return nil, errors.Join(err, held.Close())
 	}
 	s.guest.Change(func(s *state.State) { s.Replica = held })

@@ -39,6 +39,12 @@ func (s *Side) TakeUp(ctx context.Context, taking ha.TakeOver, way Way) (m *stat
 	began, name := time.Now(), s.guest.Name()
 	var how string
 	var failure error
+	s.guest.Ledger().Promote()
+	defer func(was *records.Retained) {
+		if s.guest.Now().Place.Retained == nil {
+			s.retentionEnded(was, "this node owns the guest again")
+		}
+	}(s.guest.Now().Place.Retained)
 	if way != Stay {
 		if m, err = s.Ahead().arrived(ctx, taking); m != nil {
 			how = "ahead of its memory, which follows from node " + s.guest.Now().Place.Arriving.From
@@ -74,6 +80,9 @@ func (s *Side) TakeUp(ctx context.Context, taking ha.TakeOver, way Way) (m *stat
 		return nil, failure
 	case way == Stay:
 		s.discardUndo()
+		if err := s.guest.Ledger().Promoted(); err != nil {
+			s.guest.Log.Error("cannot store the disk ledger", "error", err)
+		}
 		s.host.Journal.Record(severity, "guest-taken", name, fmt.Sprintf("this node owns %s now, epoch %d; the guest stays stopped", name, taking.Epoch))
 	}
 	return m, nil
@@ -97,7 +106,7 @@ func (s *Side) fromReplica(ctx context.Context, taking ha.TakeOver) (*state.Mach
 	}
 	err = s.guest.WritePlace(func(p *records.Place) {
 		p.Replica, p.Epoch, p.Resuming = true, taking.Epoch, s.stateAfter(last)
-		p.From, p.Left, p.Arriving = momentOf(last), nil, nil
+		p.From, p.Left, p.Arriving, p.Retained = momentOf(last), nil, nil, nil
 	})
 	if err != nil {
 		return nil, "", err
@@ -212,7 +221,7 @@ func (s *Side) takeDisks(ctx context.Context, epoch uint64, also ...func(*record
 		s.tellUnflushed()
 	}
 	return s.guest.WritePlace(func(p *records.Place) {
-		p.From, p.Left = &records.Moment{Epoch: p.Prepared}, nil
+		p.From, p.Left, p.Retained = &records.Moment{Epoch: p.Prepared}, nil, nil
 		p.Replica, p.Epoch, p.Prepared, p.Resuming, p.Arriving = true, epoch, 0, "", nil
 		for _, change := range also {
 			change(p)

@@ -79,7 +79,7 @@ func (s *Side) keptName(f records.UserFile, epoch uint64) string {
 
 // replicaUserFiles returns the user's files as a new replica has them. It can be repeated
 // until that result is stored.
-func (s *Side) replicaUserFiles(place records.Place, request records.OpenRequest) ([]records.UserFile, error) {
+func (s *Side) replicaUserFiles(place records.Place, request records.OpenRequest, reused []records.DiskSize) ([]records.UserFile, error) {
 	s.closeLocked()
 	handedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
 	files := slices.Clone(place.UserFiles)
@@ -89,7 +89,7 @@ func (s *Side) replicaUserFiles(place records.Place, request records.OpenRequest
 			f.Outdated = f.Format != vm.FormatRaw || hasDisks(place) || !f.Overwritable()
 			continue
 		}
-		if place.Epoch != 0 && !handedOver {
+		if place.Epoch != 0 && !handedOver && !hasDisk(reused, f.Name) {
 			retained, err := s.retainDiverged(*f, place.Epoch)
 			if err != nil {
 				return nil, err
@@ -121,7 +121,7 @@ func (s *Side) retainDiverged(f records.UserFile, epoch uint64) (bool, error) {
 			}
 		}
 	}
-	dir := filepath.Join(s.guest.Layout.State, fmt.Sprintf("%s%d", keptPrefix, epoch))
+	dir := s.keptDir(epoch)
 	if disk.Missing(dir) {
 		dir = s.guest.Layout.Disks() // which gets that name next
 	}

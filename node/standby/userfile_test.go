@@ -43,12 +43,12 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 			s, path, content := lender(t)
 			request := records.OpenRequest{Epoch: 4, Disks: sizesOf(8*kib, 16*kib)}
 			if steps > 0 {
-				if _, err := s.replicaUserFiles(s.place(), request); err != nil {
+				if _, err := s.replicaUserFiles(s.place(), request, nil); err != nil {
 					t.Fatal(err)
 				}
 			}
 			if steps > 1 {
-				if err := s.makeRoom(s.place(), request, false); err != nil {
+				if err := s.makeRoom(s.place(), request, false, nil); err != nil {
 					t.Fatal(err)
 				}
 			}

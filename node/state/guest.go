@@ -8,6 +8,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/records"
+	"vmctl/snapshot/ledger"
 	"vmctl/store"
 	"vmctl/vm"
 )
@@ -21,6 +22,9 @@ type Guest struct {
 	host    Host
 	told    func(*State)
 	storing sync.Mutex // held while a record of the guest is changed
+
+	// Ledger returns the metadata of this node's copy of the disks. The first call loads it.
+	Ledger func() *ledger.Ledger
 
 	mu      sync.Mutex
 	changed chan struct{} // closed and made anew with every change
@@ -40,10 +44,12 @@ type Host struct {
 // New is a guest of which this is on record. told is told of every change in order,
 // under the lock: it must not wait, nor ask the guest for anything.
 func New(host Host, id string, record records.Guest, place records.Place, told func(*State)) *Guest {
-	return &Guest{
+	g := &Guest{
 		ID: id, Layout: host.Layout(id), Log: host.Log.With("vm", record.Spec.Name), host: host, told: told, changed: make(chan struct{}),
 		state: State{Record: record, Place: place, Phase: Unreplicated, self: ha.NodeID(host.Name)},
 	}
+	g.Ledger = sync.OnceValue(func() *ledger.Ledger { return g.openLedger(place) })
+	return g
 }
 
 // Now is the state at present.

@@ -62,13 +62,14 @@ type State struct {
 	Filled    float64   // part of its disks that has come from a backup, while it does
 
 	// As owner.
-	Phase   Phase  // of the replica on the peer
-	Reason  string // for it
-	Failing string // why the replica does not become whole, however often that is tried; empty: it does
-	Differs bool   // the replica counted and was found to differ; until it is repaired
-	Trial   api.Trial
-	Trying  bool             // what it sends is held for a while, to see what that costs
-	Pace    *checkpoint.Pace // of a guest that is about to be moved; nil: it is not
+	Phase     Phase             // of the replica on the peer
+	Reason    string            // for it
+	Failing   string            // why the replica does not become whole, however often that is tried; empty: it does
+	Differs   bool              // the replica counted and was found to differ; until it is repaired
+	Verifying *api.Verification // under way; nil: none is
+	Trial     api.Trial
+	Trying    bool             // what it sends is held for a while, to see what that costs
+	Pace      *checkpoint.Pace // of a guest that is about to be moved; nil: it is not
 
 	// As peer.
 	Sequence uint64           // of the replica's newest checkpoint

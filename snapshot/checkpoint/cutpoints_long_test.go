@@ -178,7 +178,7 @@ func (c *cut) resumed(s *Replica) error {
 	case c.acked == 0 && errors.Is(err, replica.ErrNoCheckpoint):
 		return nil
 	case c.activating && errors.Is(err, replica.ErrMemoryAbsent): // it may run already
-		return c.ledger.follow(s.config.Disks, atMark(c.acked))
+		return c.writeHistory.follow(s.config.Disks, atMark(c.acked))
 	case err != nil:
 		return err
 	case from.Sequence != c.acked && from.Sequence != c.tried:
@@ -194,7 +194,7 @@ func (c *cut) resumed(s *Replica) error {
 	if !bytes.Equal(ram, c.instants[from.Sequence]) || string(from.Blob) != fmt.Sprintf("devices %d", from.Sequence) {
 		return fmt.Errorf("memory or devices are not those of checkpoint %d", from.Sequence)
 	}
-	return c.ledger.follow(s.config.Disks, atMark(from.Sequence))
+	return c.writeHistory.follow(s.config.Disks, atMark(from.Sequence))
 }
 
 // power opens what a power cut left.
@@ -264,7 +264,7 @@ func (c *cut) afterBoot(s *Replica) error {
 		return err
 	}
 	if c.taken && c.activating {
-		return c.ledger.follow(s.config.Disks, atMark(c.acked))
+		return c.writeHistory.follow(s.config.Disks, atMark(c.acked))
 	}
 	return c.booted(s, nothingDurableLost)
 }

@@ -13,6 +13,6 @@
 //     guard ends the pause if the agent does not; a checkpoint whose pause was
 //     ended by the guard is thrown away;
 //   - nothing is captured unless every disk's mirror job is ready: a job that
-//     failed has let writes past it, so it is made anew and everything compared;
+//     failed has let writes past it, so it is started again and those writes are compared;
 //   - only a guest that this package stopped is continued by it.
 package checkpoint

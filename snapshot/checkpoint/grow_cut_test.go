@@ -38,7 +38,7 @@ func (g *teller) grow() error {
 	for i := range g.config.Disks {
 		d := &g.config.Disks[i]
 		d.Was, d.Size = d.Size, d.Size+int64(3+7*i)*sector
-		g.ledger.grow(d.Name, int(d.Size/sector))
+		g.writeHistory.grow(d.Name, int(d.Size/sector))
 	}
 	opened, err := OpenReplica(context.Background(), g.config)
 	if err != nil {
@@ -52,7 +52,7 @@ func (g *teller) grow() error {
 }
 
 // grow makes a disk larger, now and at every mark: the new part was empty.
-func (l *ledger) grow(disk string, sectors int) {
+func (l *writeHistory) grow(disk string, sectors int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	d := l.disks[disk]

@@ -95,5 +95,8 @@ func (p *Protector) letGo(ctx context.Context, taken instant, give func(context.
 			return errPauseEnded
 		}
 	}
-	return give(ctx, taken.Sequence)
+	p.quiesced.Store(true) // before QEMU is killed
+	err := give(ctx, taken.Sequence)
+	p.quiesced.Store(err == nil)
+	return err
 }

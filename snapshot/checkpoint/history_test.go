@@ -12,35 +12,35 @@ import (
 
 const sector = 512
 
-// ledger knows of every sector of a guest's disks what was ever written to it,
+// writeHistory knows of every sector of a guest's disks what was ever written to it,
 // in order: a number each, which its content shows; 0 is zeroes.
-type ledger struct {
+type writeHistory struct {
 	mu    sync.Mutex
-	disks map[string]*ledgerDisk
+	disks map[string]*diskHistory
 	last  uint64
-	marks map[uint64]map[string]ledgerMark
+	marks map[uint64]map[string]historyMark
 
 	stories map[int]story // see legal
 	tick    int
 }
 
-type ledgerDisk struct {
+type diskHistory struct {
 	versions [][]uint64 // of each sector, oldest first
 	acked    []int      // index of the newest acknowledged one
 	promised []int      // index of the newest one that was said to be durable
 }
 
-// ledgerMark is a disk at a marker.
-type ledgerMark struct {
+// historyMark is a disk at a marker.
+type historyMark struct {
 	ids   []uint64
 	acked []int
 }
 
-func newLedger(disks []DiskImage) *ledger {
-	l := &ledger{disks: map[string]*ledgerDisk{}, marks: map[uint64]map[string]ledgerMark{}}
+func newWriteHistory(disks []DiskImage) *writeHistory {
+	l := &writeHistory{disks: map[string]*diskHistory{}, marks: map[uint64]map[string]historyMark{}}
 	for _, d := range disks {
 		sectors := int(d.Size / sector)
-		disk := &ledgerDisk{acked: make([]int, sectors), promised: make([]int, sectors)}
+		disk := &diskHistory{acked: make([]int, sectors), promised: make([]int, sectors)}
 		for range sectors {
 			disk.versions = append(disk.versions, []uint64{0})
 		}
@@ -57,7 +57,7 @@ type ledgerWrite struct {
 }
 
 // begin notes a write that is on its way; zero writes zeroes.
-func (l *ledger) begin(disk string, first, count int, zero bool) ledgerWrite {
+func (l *writeHistory) begin(disk string, first, count int, zero bool) ledgerWrite {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	w := ledgerWrite{disk: disk, first: first, count: count}
@@ -73,7 +73,7 @@ func (l *ledger) begin(disk string, first, count int, zero bool) ledgerWrite {
 }
 
 // some is a random write.
-func (l *ledger) some(random *rand.Rand) ledgerWrite {
+func (l *writeHistory) some(random *rand.Rand) ledgerWrite {
 	name := []string{"d0", "d1"}[random.IntN(2)]
 	sectors := len(l.disks[name].versions)
 	count := 1 + random.IntN([]int{1, 8, 40}[random.IntN(3)])
@@ -89,7 +89,7 @@ func (w ledgerWrite) data() []byte {
 }
 
 // done notes that a write was acknowledged. Writes to one sector do not overlap.
-func (l *ledger) done(w ledgerWrite) {
+func (l *writeHistory) done(w ledgerWrite) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	d := l.disks[w.disk]
@@ -99,12 +99,12 @@ func (l *ledger) done(w ledgerWrite) {
 }
 
 // mark notes what the disks are at a marker; nothing is on its way.
-func (l *ledger) mark(sequence uint64) {
+func (l *writeHistory) mark(sequence uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	mark := map[string]ledgerMark{}
+	mark := map[string]historyMark{}
 	for name, d := range l.disks {
-		m := ledgerMark{acked: slices.Clone(d.acked)}
+		m := historyMark{acked: slices.Clone(d.acked)}
 		for _, versions := range d.versions {
 			m.ids = append(m.ids, versions[len(versions)-1])
 		}
@@ -115,7 +115,7 @@ func (l *ledger) mark(sequence uint64) {
 
 // promise notes that everything acknowledged before a marker is durable; of
 // marker 0, everything acknowledged.
-func (l *ledger) promise(sequence uint64) {
+func (l *writeHistory) promise(sequence uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for name, d := range l.disks {
@@ -130,27 +130,27 @@ func (l *ledger) promise(sequence uint64) {
 }
 
 // rule says what a disk's sector may be.
-type rule func(l *ledger, disk string, at int) []uint64
+type rule func(l *writeHistory, disk string, at int) []uint64
 
 // atMark: what it was at a marker.
 func atMark(sequence uint64) rule {
-	return func(l *ledger, disk string, at int) []uint64 { return l.marks[sequence][disk].ids[at : at+1] }
+	return func(l *writeHistory, disk string, at int) []uint64 { return l.marks[sequence][disk].ids[at : at+1] }
 }
 
 // nothingAcknowledgedLost: the last acknowledged content or what was on its way.
-func nothingAcknowledgedLost(l *ledger, disk string, at int) []uint64 {
+func nothingAcknowledgedLost(l *writeHistory, disk string, at int) []uint64 {
 	d := l.disks[disk]
 	return d.versions[at][d.acked[at]:]
 }
 
 // nothingDurableLost: the last durable content or anything written since.
-func nothingDurableLost(l *ledger, disk string, at int) []uint64 {
+func nothingDurableLost(l *writeHistory, disk string, at int) []uint64 {
 	d := l.disks[disk]
 	return d.versions[at][d.promised[at]:]
 }
 
 // follow says where the images break a rule.
-func (l *ledger) follow(images []DiskImage, rule rule) error {
+func (l *writeHistory) follow(images []DiskImage, rule rule) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, image := range images {

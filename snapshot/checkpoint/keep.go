@@ -40,7 +40,7 @@ func (p *Protector) KeepMirror(ctx context.Context) error {
 			return fmt.Errorf("keep the disks' mirrors: %w", err)
 		}
 		if waiting == "" {
-			return nil
+			return p.remirror(ctx, true)
 		}
 		if time.Since(began) > returnBound {
 			return fmt.Errorf("keep the disks' mirrors: a write to disk %s waits for QEMU to come back", waiting)

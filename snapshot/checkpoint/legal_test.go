@@ -8,7 +8,7 @@ import (
 )
 
 // story is what one writer wrote, in its order: it waits for each write before the
-// next. Times are ticks of the ledger; done 0: not acknowledged yet.
+// next. Times are ticks of the write history; done 0: not acknowledged yet.
 type story []*told
 
 type told struct {
@@ -17,7 +17,7 @@ type told struct {
 }
 
 // tell notes a write of a writer that has begun.
-func (l *ledger) tell(writer int, w ledgerWrite) *told {
+func (l *writeHistory) tell(writer int, w ledgerWrite) *told {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.stories == nil {
@@ -29,7 +29,7 @@ func (l *ledger) tell(writer int, w ledgerWrite) *told {
 	return t
 }
 
-func (l *ledger) told(t *told) {
+func (l *writeHistory) told(t *told) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.tick++
@@ -39,7 +39,7 @@ func (l *ledger) told(t *told) {
 // legal says whether the images are what the guest's disks may have been at one
 // moment: of every writer all writes up to one of them, the next one in part at
 // most, and none that was begun after one was acknowledged that is missing.
-func (l *ledger) legal(images []DiskImage) error {
+func (l *writeHistory) legal(images []DiskImage) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	content := map[string][]uint64{}

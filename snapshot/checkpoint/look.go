@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
+	"vmctl/snapshot/ledger"
 	"vmctl/snapshot/replica"
 	"vmctl/snapshot/undo"
 )
@@ -51,6 +54,17 @@ func (r *Replica) Look(ctx context.Context, l Looking) (seen Seen, err error) {
 	return seen, nil
 }
 
+// Earlier returns the snapshots since which the changed blocks may be known, the best first.
+func (s *Seen) Earlier() (names []string) {
+	if last, known := s.Last(); known {
+		names = append(names, last)
+	}
+	if book := s.of.config.Ledger; book != nil {
+		names = append(names, book.Snapshots()...)
+	}
+	return names
+}
+
 // Last is the name of what was kept last, if it is known what was written to all disks since.
 func (s *Seen) Last() (name string, known bool) {
 	for _, disk := range s.of.disks {
@@ -65,18 +79,54 @@ func (s *Seen) Last() (name string, known bool) {
 
 // Changed is where a disk may differ from one that was kept by this name; false: it is not known.
 func (s *Seen) Changed(disk int, name string) ([]undo.Span, bool) {
-	return s.of.disks[s.of.config.Disks[disk].Name].Changed(name)
+	image, book := s.of.config.Disks[disk], s.of.config.Ledger
+	spans, known := s.of.disks[image.Name].Changed(name)
+	if known || book == nil {
+		return spans, known
+	}
+	// The ledger compares the snapshot with the image as it is now, and the view is older.
+	changed, known := book.Changed(name, image.Name)
+	later, alsoKnown := s.of.disks[image.Name].SinceView(s.id)
+	for _, span := range later {
+		changed.Add(span.Start, span.End-span.Start)
+	}
+	for span := range changed.Spans(image.Size) {
+		spans = append(spans, undo.Span(span))
+	}
+	return spans, known && alsoKnown
 }
 
 // Kept says that somebody has kept it: the next one to look hears what has changed since.
 func (s *Seen) Kept(ctx context.Context) error {
+	err := s.track()
 	for _, disk := range s.of.disks {
 		disk.Kept(s.id)
 	}
 	if s.Memory == nil {
+		return err
+	}
+	return errors.Join(err, s.of.replica.Kept(ctx, s.id))
+}
+
+// track has the ledger record the changed blocks since the view, across restarts.
+func (s *Seen) track() error {
+	book := s.of.config.Ledger
+	if book == nil {
 		return nil
 	}
-	return s.of.replica.Kept(ctx, s.id)
+	book.Track(s.id, slices.Collect(maps.Keys(s.of.disks)))
+	defer book.Untrack(s.id)
+	earlier := ledger.Maps{}
+	for name, disk := range s.of.disks {
+		spans, known := disk.SinceView(s.id)
+		if !known {
+			return nil
+		}
+		for _, span := range spans {
+			earlier.Add(name, span.Start, span.End-span.Start)
+		}
+	}
+	return book.Keep(s.id, earlier)
 }
 
 // Close lets go of what was seen.

@@ -316,7 +316,7 @@ func (m *moment) cutPower() string {
 		m.sleep(3)
 	}
 	m.counting.Lock()
-	counts, acked := m.counts, m.guest.ledger.acknowledged()
+	counts, acked := m.counts, m.guest.writeHistory.acknowledged()
 	sequence, disks := m.protector.Last().Sequence, m.protector.Disks()
 	m.counting.Unlock()
 	m.guest.kill()
@@ -374,12 +374,12 @@ func (m *moment) judge(what string, counts, rebooted bool, sequence uint64, acke
 	} else if err := m.setBack(content); err != nil {
 		m.failf("%s: the disks were held %v, whole %v: %v", what, content.Held, content.Whole, err)
 	} else if counts && !rebooted && !m.resume {
-		if err := m.guest.ledger.follow(m.peer.config.Disks, ackedBy(acked)); err != nil {
+		if err := m.guest.writeHistory.follow(m.peer.config.Disks, ackedBy(acked)); err != nil {
 			m.failf("%s: a replica that counts lacks a write: %v", what, err)
 		}
 	} else if rebooted && sequence != 0 {
-		m.guest.ledger.promise(sequence)
-		if err := m.guest.ledger.follow(m.peer.config.Disks, nothingDurableLost); err != nil {
+		m.guest.writeHistory.promise(sequence)
+		if err := m.guest.writeHistory.follow(m.peer.config.Disks, nothingDurableLost); err != nil {
 			m.failf("%s: checkpoint %d was acknowledged and is not on the disks: %v", what, sequence, err)
 		}
 	}
@@ -393,7 +393,7 @@ func (m *moment) setBack(content replicator.Content) error {
 	if !content.Held && !content.Whole {
 		return nil
 	}
-	return m.guest.ledger.legal(m.peer.config.Disks)
+	return m.guest.writeHistory.legal(m.peer.config.Disks)
 }
 
 // heldMoments counts those in which something older was held.
@@ -414,13 +414,13 @@ func (m *moment) whole(what string, from replica.Checkpoint, counts bool, sequen
 	if _, err := m.peer.Activate(context.Background()); err != nil { // rolls the disks back
 		m.failf("%s: %v", what, err)
 	}
-	if err := m.guest.ledger.follow(m.peer.config.Disks, atMark(from.Sequence)); err != nil {
+	if err := m.guest.writeHistory.follow(m.peer.config.Disks, atMark(from.Sequence)); err != nil {
 		m.failf("%s: the disks are not those of checkpoint %d: %v", what, from.Sequence, err)
 	}
 }
 
 // acknowledged is the newest acknowledged version of every sector now.
-func (l *ledger) acknowledged() map[string][]int {
+func (l *writeHistory) acknowledged() map[string][]int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	acked := map[string][]int{}
@@ -432,5 +432,7 @@ func (l *ledger) acknowledged() map[string][]int {
 
 // ackedBy: what had been acknowledged then, or anything newer.
 func ackedBy(acked map[string][]int) rule {
-	return func(l *ledger, disk string, at int) []uint64 { return l.disks[disk].versions[at][acked[disk][at]:] }
+	return func(l *writeHistory, disk string, at int) []uint64 {
+		return l.disks[disk].versions[at][acked[disk][at]:]
+	}
 }

@@ -93,6 +93,7 @@ type ProtectorConfig struct {
 	Target    string                // unix socket on which the mirror finds the replicator
 	Export    string                // unix socket on which the mirror shows the disks
 	Map       replicator.MapOptions // where it is kept which chunks may differ
+	Activity  *ActivityConfig       // nil: everything is compared whenever the mirrors start
 	Rate      func() int64          // bytes a second that a resync may examine; nil or 0: no bound
 	Machine   Machine
 	Share     *replica.Share // the way to the peer, with this node's other guests; nil: alone
@@ -131,6 +132,8 @@ type Protector struct {
 	log         *slog.Logger
 	replicator  *replicator.Replicator // nil: no disks
 	sender      *replica.Sender        // nil: no checkpoints
+	activity    *activityLogger        // nil: no disks, or no ledger
+	quiesced    atomic.Bool            // the guest is paused for good, and all of its writes are mirrored
 	image       *memory.Image
 	copy        *memory.Copy
 	precopied   precopied
@@ -178,25 +181,49 @@ func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
 	if len(config.Disks) == 0 {
 		return p, nil
 	}
-	p.replicator, err = replicator.New(replicator.Options{
+	if err := p.serveDisks(ctx); err != nil {
+		stop()
+		p.serving.Wait()
+		return nil, err
+	}
+	return p, nil
+}
+
+// serveDisks serves the mirrors and the activity log until ctx ends.
+func (p *Protector) serveDisks(ctx context.Context) (err error) {
+	config := p.config
+	options := replicator.Options{
 		Guest: config.UUID, Epoch: config.Epoch, Disks: config.replicatorDisks(), Outdated: config.Outdated,
 		Map: config.Map, Rate: config.Rate, Degrade: config.Degrade, InSync: p.disksSynced, AckDeadline: config.ackDeadline,
-	}, config.Log)
-	if err != nil {
-		stop()
-		return nil, err
+	}
+	if config.Activity != nil {
+		if p.activity, err = newActivityLogger(p); err != nil {
+			return err
+		}
+		listener, err := replicator.Listen(p.activity.Tracking.Intent)
+		if err != nil {
+			return fmt.Errorf("listen for the activity log: %w", err)
+		}
+		p.serving.Go(func() {
+			if err := p.activity.server().Serve(ctx, listener); err != nil {
+				p.log.Error("the activity log is not served any more", "error", errors.Join(err, p.activity.Ledger.DropActivityLog()))
+			}
+		})
+		options.Ledger, options.Written, options.Check = p.activity.Ledger, p.activity.written, config.Mirror.Check
+	}
+	if p.replicator, err = replicator.New(options, config.Log); err != nil {
+		return err
 	}
 	listeners, err := p.replicator.Listen()
 	if err != nil {
-		stop()
-		return nil, err
+		return err
 	}
 	p.serving.Go(func() {
 		if err := p.replicator.Serve(ctx, listeners); ctx.Err() == nil {
 			p.failed <- err
 		}
 	})
-	return p, nil
+	return nil
 }
 
 // replicatorDisks describes the disks to the replicator.
@@ -215,20 +242,22 @@ func (c *ProtectorConfig) replicatorDisks() []replicator.Disk {
 // ackTimeout bounds how long a checkpoint makes no progress.
 const ackTimeout = 5 * time.Second
 
-// StartMirror joins QEMU's disks to the replicator, anew. Writes that go past
-// it until then are found by the next compare, which is of everything: that is
-// known, and stays known if this process dies, before a mirror is touched.
+// StartMirror starts new mirrors from QEMU's disks to the replicator. The next resync covers the
+// writes that went past the mirrors, also if this process dies meanwhile.
 func (p *Protector) StartMirror(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
-	if err := p.replicator.Recheck(); err != nil {
+	if err := p.unmirror("the disk mirrors are being started"); err != nil {
 		return err
 	}
 	if err := p.endMirror(ctx); err != nil {
 		return err
 	}
-	return p.config.Mirror.Start(ctx)
+	if err := p.config.Mirror.Start(ctx); err != nil {
+		return err
+	}
+	return p.remirror(ctx, false)
 }
 
 // StopMirror takes QEMU's mirrors down; the disks are then written here alone. The
@@ -239,10 +268,19 @@ func (p *Protector) StopMirror(ctx context.Context) error {
 		return nil
 	}
 	p.replicator.NoteOutdated()
-	if err := p.replicator.Recheck(); err != nil {
+	if p.activity != nil && p.activity.stop != nil {
+		p.activity.halt()
+		if err := p.activity.rotate(ctx, nil); err != nil {
+			p.log.Info("the next resync also compares recent writes", "reason", err)
+		}
+	}
+	if err := p.unmirror("the disk mirrors are stopped"); err != nil {
 		return err
 	}
-	return p.endMirror(ctx)
+	if err := p.endMirror(ctx); err != nil || p.activity == nil {
+		return err
+	}
+	return p.activity.Tracking.RemoveFilters(ctx)
 }
 
 // endMirror takes the mirrors down, whatever state they are in.
@@ -382,7 +420,16 @@ func (p *Protector) Disks() replicator.State {
 func (p *Protector) Close() error {
 	close(p.closed)
 	p.using <- struct{}{} // for good
+	if p.activity != nil {
+		p.activity.halt()
+	}
 	p.stop()
 	p.serving.Wait()
+	if p.activity != nil {
+		return errors.Join(p.activity.close(), p.closeMemory())
+	}
 	return p.closeMemory()
 }
+
+// Quiesced reports whether the guest was handed over, so that killing QEMU interrupts no write.
+func (p *Protector) Quiesced() bool { return p.quiesced.Load() }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/snapshot/durable"
+	"vmctl/snapshot/ledger"
 	"vmctl/snapshot/replica"
 	"vmctl/snapshot/replicator"
 	"vmctl/snapshot/undo"
@@ -40,6 +41,8 @@ type ReplicaConfig struct {
 	// HoldLimit is how many bytes it may take to keep the disks' content during a
 	// resync; 0: a quarter of theirs.
 	HoldLimit int64
+	Ledger    *ledger.Ledger   // nil: none
+	Retention *Retention       // nil: none
 	Silent    func() time.Time // see replicator.ReceiverOptions
 	Heard     func() time.Time // the same
 	// Noted, if set, is told what people should know; kind is the word for it.
@@ -96,8 +99,13 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 				return nil, err
 			}
 		}
+		resynced, err := r.retain()
+		if err != nil {
+			return nil, fmt.Errorf("open the replica: %w", err)
+		}
 		r.receiver = replicator.NewReceiver(replicator.ReceiverOptions{
-			Guest: config.UUID, Epoch: config.Epoch, Disks: r.disks, Identity: r.identity, HoldLimit: config.HoldLimit, Silent: config.Silent, Heard: config.Heard, Noted: config.Noted,
+			Resynced: resynced,
+			Guest:    config.UUID, Epoch: config.Epoch, Disks: r.disks, Identity: r.identity, Ledger: config.Ledger, HoldLimit: config.HoldLimit, Silent: config.Silent, Heard: config.Heard, Noted: config.Noted,
 		}, config.Log)
 		if err := r.receiver.Recover(); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
@@ -145,10 +153,10 @@ func (r *Replica) Expect(ctx context.Context) error { return r.replica.Expect(ct
 // Says is what the owner has to know before it opens a stream of disk writes. What
 // has to be durable before one of them is made so here, where no write waits.
 func (r *Replica) Says() (replicator.Peer, error) {
-	if _, err := r.identity.Wake(); err != nil {
-		return replicator.Peer{}, err
+	if r.receiver == nil {
+		return replicator.Peer{Holds: true}, nil
 	}
-	return replicator.Peer{Replica: r.identity.Value(), Holds: true}, nil
+	return r.receiver.Describe()
 }
 
 // SayWhole keeps, durably, that the disks have what the guest left in them, and when:

@@ -24,7 +24,7 @@ func (c *cut) booted(s *Replica, latest rule) error {
 	}
 	var failed error
 	for _, rule := range may {
-		err := c.ledger.follow(s.config.Disks, rule)
+		err := c.writeHistory.follow(s.config.Disks, rule)
 		if err == nil {
 			return nil
 		}

@@ -13,7 +13,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// holdMarks are the ledger's marks of what a resync has to keep.
+// holdMarks are the write history's marks of what a resync has to keep.
 const holdMarks = 1 << 40
 
 // resyncSteps are the life of a replica that is whole, and is written to in no order
@@ -44,8 +44,8 @@ func init() {
 // resync begins one, and waits until that is done.
 func (g *teller) resync() error {
 	if !g.kept && g.settled {
-		g.hold = holdMarks + uint64(len(g.ledger.marks))
-		g.ledger.mark(g.hold)
+		g.hold = holdMarks + uint64(len(g.writeHistory.marks))
+		g.writeHistory.mark(g.hold)
 	}
 	if err := g.disks.Send(replicator.KindHold, &replicator.Hold{Keep: true}); err != nil {
 		return err
@@ -71,12 +71,12 @@ func (g *teller) whole() error {
 		return err
 	}
 	g.hold, g.kept, g.settling, g.settled = 0, false, false, true
-	g.ledger.promise(0)
+	g.writeHistory.promise(0)
 	return nil
 }
 
 // zeroSome punches a hole over more than one record.
-func (g *teller) zeroSome() error { return g.zero(g.ledger.begin("d0", 3, 100, true)) }
+func (g *teller) zeroSome() error { return g.zero(g.writeHistory.begin("d0", 3, 100, true)) }
 
 // sameImages lets the identity of a replica that was copied be that of the copies.
 func sameImages(t testing.TB, config ReplicaConfig) {

@@ -27,11 +27,11 @@ import (
 // target (write-blocking); stop waits for writes under way; a mirror whose target
 // has gone connects again and sends again what was not answered.
 type synthetic struct {
-	dir    string
-	ledger *ledger
-	ram    []byte
-	disks  []Disk
-	export *nbd.Server
+	dir          string
+	writeHistory *writeHistory
+	ram          []byte
+	disks        []Disk
+	export       *nbd.Server
 
 	mu       sync.Mutex
 	content  map[string][]byte // the disks themselves
@@ -50,7 +50,7 @@ const syntheticWriters = 3
 
 func newSynthetic(t testing.TB, dir string, disks []DiskImage) *synthetic {
 	t.Helper()
-	g := &synthetic{dir: dir, ledger: newLedger(disks), content: map[string][]byte{}, links: map[string]*mirrorLink{}, instants: map[uint64][]byte{}, run: make(chan struct{}, syntheticWriters)}
+	g := &synthetic{dir: dir, writeHistory: newWriteHistory(disks), content: map[string][]byte{}, links: map[string]*mirrorLink{}, instants: map[uint64][]byte{}, run: make(chan struct{}, syntheticWriters)}
 	g.dead, g.kill = context.WithCancel(context.Background())
 	file, err := memory.Create(g.ramPath(), tellerRAM)
 	must(t, err)
@@ -129,8 +129,8 @@ func (g *synthetic) write(random *rand.Rand, n int) error {
 	d := g.disks[random.IntN(len(g.disks))]
 	share := int(d.Size/sector) / syntheticWriters
 	count := 1 + random.IntN(min(16, share))
-	w := g.ledger.begin(d.Name, n*share+random.IntN(share-count+1), count, random.IntN(6) == 0)
-	told := g.ledger.tell(n, w)
+	w := g.writeHistory.begin(d.Name, n*share+random.IntN(share-count+1), count, random.IntN(6) == 0)
+	told := g.writeHistory.tell(n, w)
 	g.mu.Lock()
 	data, off := w.data(), w.first*sector
 	if data == nil {
@@ -141,8 +141,8 @@ func (g *synthetic) write(random *rand.Rand, n int) error {
 	if err := g.links[d.Name].forward(w); err != nil {
 		return err
 	}
-	g.ledger.done(w)
-	g.ledger.told(told)
+	g.writeHistory.done(w)
+	g.writeHistory.told(told)
 	return nil
 }
 
@@ -185,7 +185,7 @@ func (g *synthetic) StandStill(ctx context.Context) error {
 	g.mu.Lock()
 	g.instants[g.pause] = slices.Clone(g.ram)
 	g.mu.Unlock()
-	g.ledger.mark(g.pause)
+	g.writeHistory.mark(g.pause)
 	return nil
 }
 

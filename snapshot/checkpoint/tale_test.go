@@ -27,11 +27,11 @@ const (
 // teller is an owner without QEMU that tells a replica's life step by step, and
 // keeps account of what the replica has promised.
 type teller struct {
-	t      testing.TB
-	random *rand.Rand
-	config ReplicaConfig
-	s      *Replica
-	ledger *ledger
+	t            testing.TB
+	random       *rand.Rand
+	config       ReplicaConfig
+	s            *Replica
+	writeHistory *writeHistory
 
 	disks  Stream
 	lastID uint64
@@ -74,7 +74,7 @@ func replicaIn(root, ram string) ReplicaConfig {
 
 func newTeller(t testing.TB, seed uint64, config ReplicaConfig) *teller {
 	t.Helper()
-	g := &teller{t: t, random: rand.New(rand.NewPCG(seed, 1)), config: config, ledger: newLedger(config.Disks),
+	g := &teller{t: t, random: rand.New(rand.NewPCG(seed, 1)), config: config, writeHistory: newWriteHistory(config.Disks),
 		ram: make([]byte, tellerRAM), instants: map[uint64][]byte{}}
 	path := filepath.Join(shmtest.TempDir(t), "ram")
 	var err error
@@ -168,7 +168,7 @@ func (g *teller) write(w ledgerWrite) error {
 		panic("zeroes are no write")
 	}
 	if err == nil {
-		g.ledger.done(w)
+		g.writeHistory.done(w)
 	}
 	return err
 }
@@ -179,7 +179,7 @@ func (g *teller) zero(w ledgerWrite) error {
 		return &replicator.Zero{Disk: number, ID: id, Offset: int64(w.first) * sector, Length: int64(w.count) * sector}
 	})
 	if err == nil {
-		g.ledger.done(w)
+		g.writeHistory.done(w)
 	}
 	return err
 }
@@ -187,7 +187,7 @@ func (g *teller) zero(w ledgerWrite) error {
 // fill writes all of every disk.
 func (g *teller) fill() error {
 	for _, d := range g.config.Disks {
-		if err := g.write(g.ledger.begin(d.Name, 0, int(d.Size/sector), false)); err != nil {
+		if err := g.write(g.writeHistory.begin(d.Name, 0, int(d.Size/sector), false)); err != nil {
 			return err
 		}
 	}
@@ -197,7 +197,7 @@ func (g *teller) fill() error {
 // scribble does some writes.
 func (g *teller) scribble(writes int) error {
 	for range writes {
-		w := g.ledger.some(g.random)
+		w := g.writeHistory.some(g.random)
 		do := g.write
 		if w.id == 0 {
 			do = g.zero
@@ -226,7 +226,7 @@ func (g *teller) pause() (out replica.Outgoing, err error) {
 		return out, err
 	}
 	g.instants[out.Sequence] = slices.Clone(g.ram)
-	g.ledger.mark(out.Sequence)
+	g.writeHistory.mark(out.Sequence)
 	out.Blob, out.RunState = fmt.Appendf(nil, "devices %d", out.Sequence), "running"
 	return out, g.frame(replicator.KindMarker, func(id uint64) any { return &replicator.Marker{ID: id, Sequence: out.Sequence} })
 }
@@ -245,7 +245,7 @@ func (g *teller) checkpoint() error {
 		return err
 	}
 	g.acked, g.floor = out.Sequence, max(g.floor, g.config.Epoch)
-	g.ledger.promise(out.Sequence)
+	g.writeHistory.promise(out.Sequence)
 	return nil
 }
 
@@ -262,6 +262,6 @@ func (g *teller) flush() error {
 	if err := g.s.receiver.Sync(); err != nil {
 		return err
 	}
-	g.ledger.promise(0)
+	g.writeHistory.promise(0)
 	return nil
 }

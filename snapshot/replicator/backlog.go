@@ -108,7 +108,7 @@ func (b *backlog) done() {
 
 // change applies a change, or leaves it to applyHeld.
 func (s *session) change(ctx context.Context, c change) error {
-	if s.r.isHolding() {
+	if s.r.logsDurably() {
 		if err := s.held.add(ctx, c); err != nil {
 			return err
 		}

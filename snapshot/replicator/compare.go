@@ -29,6 +29,7 @@ type hashCall struct {
 	since  time.Time
 	chunks int
 	sums   []undo.Sum
+	holes  []int64 // the answer to a HoleRequest, which has no chunks
 	done   chan struct{}
 }
 
@@ -70,12 +71,13 @@ func (l *link) compare(sources *sources) {
 			continue
 		}
 		var err error
+		began := time.Now()
 		if l.hole(b, sources) {
 			err = l.examineHole(b)
 		} else {
 			err = l.examine(b, buf[:b.length], sources)
 		}
-		l.finish(b, err)
+		l.finish(b, err, time.Since(began))
 		if err != nil && l.ctx.Err() == nil {
 			l.r.log.Warn("compare of a chunk failed, it will be tried again", "disk", l.r.opts.Disks[b.disk].Name, "offset", b.off, "error", err)
 			select {
@@ -129,10 +131,17 @@ func (l *link) rest(wait time.Duration) {
 // the more for it later.
 const burst = 50 * time.Millisecond
 
-// finish ends the examination; a batch that failed goes back into the work.
-func (l *link) finish(b *batch, err error) {
+// maxYield bounds how long a resync or a verification yields to the guest at a time.
+const maxYield = 250 * time.Millisecond
+
+// finish ends the examination; a batch that failed goes back into the work. If a write of the
+// guest is waiting, all workers pause for as long as the batch took.
+func (l *link) finish(b *batch, err error, took time.Duration) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
+	if l.r.waiting > 0 {
+		l.allowed = later(l.allowed, time.Now().Add(min(took, maxYield)))
+	}
 	delete(l.batches, b)
 	if err != nil {
 		l.r.work.failed(b.disk, b.off, b.length)

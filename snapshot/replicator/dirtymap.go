@@ -45,6 +45,7 @@ type dirtyMap struct {
 	base   []int64 // first block of each disk
 	blocks int64
 	dead   bool // it is no map any more: not to be used by anybody
+	paused bool // it has no header until resume
 }
 
 // openMap opens the map of a guest. With load it returns what an earlier process
@@ -148,13 +149,41 @@ func (m *dirtyMap) keep(disk int, dirty []uint64, from, to int) error {
 
 // about says which replica the map is about from now on.
 func (m *dirtyMap) about(replica []byte) error {
-	if m == nil || m.dead {
+	if m == nil || m.dead || m.paused {
 		return nil
 	}
 	if err := m.writeHeader(replica); err != nil {
 		return m.kill()
 	}
 	return nil
+}
+
+// suspend keeps the next process from loading the map, while writes go past the mirrors.
+func (m *dirtyMap) suspend() error {
+	if m == nil {
+		return nil
+	}
+	m.paused = true
+	if !m.dead {
+		if _, err := m.file.WriteAt(make([]byte, blockSize), 0); err == nil {
+			return nil
+		}
+	}
+	return m.kill()
+}
+
+// resume writes the whole map, and makes it loadable again.
+func (m *dirtyMap) resume(w *work, replica []byte) error {
+	if m == nil {
+		return nil
+	}
+	for i, d := range w.disks {
+		if err := m.keep(i, d.dirty, 0, len(d.dirty)); err != nil {
+			return err
+		}
+	}
+	m.paused = false
+	return m.about(replica)
 }
 
 func (m *dirtyMap) write(disk int, dirty []uint64, from, to int) error {

@@ -31,6 +31,7 @@ func (r *Replicator) start(disk int, off int64, data []byte, done func(error)) {
 	r.waiting++
 	if l := r.link; l != nil && !r.closed && length <= maxData {
 		l.touch(disk, off, length)
+		r.wrote(disk, off, length)
 		p := l.await(since)
 		p.done = nil
 		p.over = func(acked bool) {
@@ -65,6 +66,7 @@ func (r *Replicator) carry(disk int, off, length int64, data []byte, since time.
 			return fmt.Errorf("%w: %w", errClosed, nbd.ErrHangup)
 		case r.link != nil:
 			r.link.touch(disk, off, length)
+			r.wrote(disk, off, length)
 			wait := r.link.put(disk, off, length, data, sending)
 			r.mu.Unlock()
 			<-wait.done
@@ -77,6 +79,7 @@ func (r *Replicator) carry(disk int, off, length int64, data []byte, since time.
 		case r.outdated:
 			// A link attached from now on compares what is on the source, and
 			// this write is there.
+			r.wrote(disk, off, length)
 			_, err := r.work.add(disk, off, length)
 			if err == nil {
 				return nil
@@ -121,6 +124,7 @@ func (r *Replicator) recheckRange(disk int, off, length int64) {
 	if length == 0 {
 		return
 	}
+	r.wrote(disk, off, length)
 	added, err := r.work.add(disk, off, length)
 	for err != nil && !r.closed {
 		r.hold(err)

@@ -11,6 +11,13 @@ import (
 // errHoldLimit: holding the older content takes more than it may.
 var errHoldLimit = errors.New("keeping it took more space than it may")
 
+// logsDurably reports whether a write has to wait for a log that keeps what it overwrites.
+func (r *Receiver) logsDurably() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.holding || r.retaining
+}
+
 func (r *Receiver) isHolding() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -206,6 +213,10 @@ func (r *Receiver) settleWhole(generation, turn uint64) (settled bool, err error
 	if err == nil {
 		r.holding = false
 	}
+	if err == nil && r.retaining {
+		err = r.opts.Resynced()
+		r.retaining = err != nil
+	}
 	r.mu.Unlock()
 	if err != nil {
 		return false, err
@@ -231,6 +242,11 @@ func (r *Receiver) Restore() (of time.Time, err error) {
 			return time.Time{}, r.letGo()
 		} else if err != nil {
 			return time.Time{}, fmt.Errorf("disk %s: %w", name, err)
+		}
+	}
+	if r.opts.Ledger != nil { // the ledger on disk does not have the blocks that change now
+		if err := r.opts.Ledger.Invalidate("the disks were set back to their state before a resync"); err != nil {
+			return time.Time{}, err
 		}
 	}
 	for name, disk := range r.opts.Disks {

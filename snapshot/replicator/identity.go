@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"vmctl/snapshot/durable"
+	"vmctl/snapshot/ledger"
 )
 
 // Identity names the content of a replica: as long as it stays the same, nothing
@@ -34,6 +35,8 @@ type Identity struct {
 	shut  bool // the file is another Identity's
 	stale bool // the file is not rec
 	wakes uint64
+	// ledger, if set, is sealed while the identity rests.
+	ledger *ledger.Ledger
 }
 
 type identityRecord struct {
@@ -155,6 +158,15 @@ func (i *Identity) Wake() (since uint64, err error) {
 	defer i.mu.Unlock()
 	i.wakes++ // whatever comes of it, no earlier stream's Rest is true any more
 	i.rec.unflushed = 0
+	if i.ledger != nil && !i.shut {
+		tampered, err := i.ledger.Receive()
+		if err != nil {
+			return i.wakes, err
+		}
+		if tampered {
+			i.rec.ID, i.rec.Whole, i.stale = newID(), false, true
+		}
+	}
 	if !i.rec.Rests && !i.stale {
 		return i.wakes, nil
 	}
@@ -181,6 +193,11 @@ func (i *Identity) Rest(since uint64, whole time.Time) error {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
+	if i.ledger != nil && i.wakes == since && !i.shut {
+		if err := i.ledger.Rest(); err != nil {
+			return err
+		}
+	}
 	if i.wakes != since || i.stale || i.rec.Rests {
 		return nil
 	}

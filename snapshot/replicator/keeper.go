@@ -92,6 +92,7 @@ func (r *Replicator) announce(l *link, round int) error {
 	if !r.mayCount(l, round) {
 		return nil
 	}
+	l.askRenewal()
 	if err := r.opts.InSync(ctx); err != nil {
 		r.log.Warn("replica is in sync, but that could not be recorded", "error", err)
 		return err

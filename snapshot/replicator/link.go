@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/snapshot/ledger"
 	"vmctl/snapshot/wire"
 )
 
@@ -66,6 +67,12 @@ type link struct {
 	ready    bool                // InSync returned nil for this round
 	sent     int64
 	differed []Range // what was sent, the first ones
+	skipped  int64   // bytes of goal that were holes on both hosts
+	reason   string  // why whole disks are compared
+
+	renew       chan struct{} // asks for a new generation
+	established chan struct{} // closed after the first attempt at one
+	accepted    chan string   // generations that the peer has stored
 
 	lastWhole uint64        // question of settleWhole
 	settling  uint64        // the one that is open; 0: none
@@ -81,6 +88,9 @@ type link struct {
 type Peer struct {
 	Replica []byte // its Identity
 	Holds   bool   // it takes Hold and Whole
+	Holes   bool   // it answers HoleRequest
+	// Ledger is nil if the peer has none, and takes no Propose.
+	Ledger *ledger.Report
 }
 
 // Attach runs the replication over stream until it is lost, ctx ends or a newer
@@ -97,7 +107,7 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error
 	r.mu.Unlock()
 	r.log.Info("replication link attached", "epoch", r.opts.Epoch, "compare", goal)
 	var running sync.WaitGroup
-	for _, run := range []func() error{l.send, l.receive, l.watch} {
+	for _, run := range []func() error{l.send, l.receive, l.watch, l.renewGenerations} {
 		running.Go(func() {
 			if err := run(); err != nil {
 				l.lose(err)
@@ -105,9 +115,12 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error
 		})
 	}
 	sources := newSources(r.opts.Disks)
-	for range workers {
-		running.Go(func() { l.compare(sources) })
-	}
+	running.Go(func() {
+		l.skipHoles(sources)
+		for range workers {
+			running.Go(func() { l.compare(sources) })
+		}
+	})
 	<-l.ctx.Done()
 	reason := context.Cause(l.ctx)
 	r.detach(l)
@@ -129,7 +142,7 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error
 func (r *Replicator) install(ctx context.Context, stream Stream, peer Peer) (*link, error) {
 	l := &link{
 		r: r, stream: stream, peer: peer, over: make(chan struct{}), wake: make(chan struct{}, 1),
-		idle:     make(chan struct{}, workers),
+		idle: make(chan struct{}, workers), renew: make(chan struct{}, 1), established: make(chan struct{}), accepted: make(chan string, 1),
 		requests: map[uint64]*hashCall{}, batches: map[*batch]struct{}{},
 	}
 	l.calm.L = &r.mu
@@ -148,10 +161,11 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer Peer) (*li
 		return nil, fmt.Errorf("attach a replication link to %s: %w", r.opts.Guest, errClosed)
 	}
 	l.ctx, l.lose = context.WithCancelCause(ctx)
-	if err := r.know(peer); err != nil {
+	match, err := r.know(peer)
+	if err != nil {
 		return nil, fmt.Errorf("attach a replication link to %s: %w", r.opts.Guest, err)
 	}
-	hello := &Hello{Guest: r.opts.Guest, Epoch: r.opts.Epoch, Replica: peer.Replica, Holds: peer.Holds}
+	hello := &Hello{Guest: r.opts.Guest, Epoch: r.opts.Epoch, Replica: peer.Replica, Holds: peer.Holds, Generation: match.Generation}
 	for _, d := range r.opts.Disks {
 		hello.Disks = append(hello.Disks, DiskInfo{Name: d.Name, Size: d.Size})
 	}
@@ -162,6 +176,9 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer Peer) (*li
 		l.beginHold(r.outdated && !r.doubt)
 	}
 	l.goal, l.full = r.work.left, r.work.left == r.total
+	if r.work.hasWholeDisk() {
+		l.reason = match.Reason
+	}
 	r.link, r.newest = l, l
 	r.broadcast()
 	return l, nil

@@ -23,6 +23,10 @@ const (
 	KindError
 	KindHold  // from the owner
 	KindWhole // from the owner, and back
+	KindHoleRequest
+	KindHoleReply
+	KindPropose  // from the owner: a ledger.Proposal
+	KindAccepted // its answer
 )
 
 // Stream is one ordered connection between owner and peer; wire.Conn is one.
@@ -61,6 +65,8 @@ type Hello struct {
 	Disks   []DiskInfo
 	Replica []byte `msgpack:",omitempty"`
 	Holds   bool   `msgpack:",omitempty"`
+	// Generation is the one that the owner's ledger shares with the replica's; empty: none.
+	Generation string `msgpack:",omitempty"`
 }
 
 // Write stores Data at Offset. Id rises by one with every Write, Zero and
@@ -99,6 +105,25 @@ type HashRequest struct {
 type HashReply struct {
 	ID   uint64
 	Sums []byte
+}
+
+// HoleRequest asks which parts of a range are holes. Its ID counts with those of HashRequest.
+type HoleRequest struct {
+	Disk   uint32
+	ID     uint64
+	Offset int64
+	Length int64
+}
+
+// HoleReply has the start and the end of each hole, in ascending order. It may leave holes out.
+type HoleReply struct {
+	ID    uint64
+	Holes []int64
+}
+
+// Accepted says that the replica is flushed up to a proposal, and has stored its generation.
+type Accepted struct {
+	Generation string
 }
 
 // Ack says that everything up to ID was applied.

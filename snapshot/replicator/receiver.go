@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"vmctl/snapshot/ledger"
 	"vmctl/snapshot/undo"
 )
 
@@ -35,6 +36,7 @@ type ReceiverOptions struct {
 	Disks      map[string]*undo.Disk // all disks of the guest, by name; stay the caller's
 	FlushEvery time.Duration         // longest time a write stays only in memory (1 s)
 	Identity   *Identity             // nil: none, every owner compares everything
+	Ledger     *ledger.Ledger        // nil: none; it needs an Identity
 	HoldLimit  int64                 // bytes that holding an older content may take; 0: a quarter of the disks'
 	// Silent is when the owner's node fell silent last; the zero Time, or nil: it is not
 	// known to have been.
@@ -42,6 +44,9 @@ type ReceiverOptions struct {
 	// Heard is when the owner's node was heard last, by whatever connection; nil: nobody
 	// knows, and a stream is ended by the network alone.
 	Heard func() time.Time
+	// Resynced, if set, is called once, when the first resync is complete. Until then writes
+	// wait in batches for the disks' strict retention.
+	Resynced func() error
 	// Noted, if set, is told what people should know; kind is the word for it.
 	Noted func(kind, text string)
 }
@@ -64,6 +69,7 @@ type Receiver struct {
 	changed    chan struct{} // closed and made anew when stream, stopped or mark change
 	dirty      bool          // written since the last flush began
 	holding    bool          // the disks hold an older content
+	retaining  bool          // Resynced is still to be called
 	turn       uint64        // how many Holds have come
 
 	heard atomic.Int64 // wall clock of the last frame, ns since 1970
@@ -75,7 +81,11 @@ type Receiver struct {
 // NewReceiver makes a Receiver; nothing happens before Serve.
 func NewReceiver(opts ReceiverOptions, log *slog.Logger) *Receiver {
 	setDefault(&opts.FlushEvery, time.Second)
-	return &Receiver{opts: opts, epoch: opts.Epoch, log: log.With("guest", opts.Guest), changed: make(chan struct{})}
+	r := &Receiver{opts: opts, epoch: opts.Epoch, log: log.With("guest", opts.Guest), changed: make(chan struct{}), retaining: opts.Resynced != nil}
+	if opts.Ledger != nil {
+		r.observe()
+	}
+	return r
 }
 
 // Stop refuses all frames from now on, also those that are already received.
@@ -144,6 +154,9 @@ func (r *Receiver) WaitMark(ctx context.Context, sequence uint64) error {
 func (r *Receiver) spoilt(err error) error {
 	if errors.Is(err, undo.ErrClosed) {
 		return err
+	}
+	if r.opts.Ledger != nil {
+		err = errors.Join(err, r.opts.Ledger.Invalidate("the replica could not be flushed"))
 	}
 	return errors.Join(err, r.opts.Identity.Renew())
 }
@@ -241,6 +254,11 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, generation
 	}
 	if wakes, err = r.opts.Identity.Wake(); err != nil {
 		return nil, 0, 0, err
+	}
+	if r.opts.Ledger != nil {
+		if err := r.opts.Ledger.Admit(hello.Generation); err != nil {
+			return nil, 0, 0, err
+		}
 	}
 	if !hello.Holds { // it will not say when the content is whole
 		if err := r.letGo(); err != nil {

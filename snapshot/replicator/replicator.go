@@ -9,6 +9,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"vmctl/snapshot/ledger"
 )
 
 var (
@@ -51,6 +53,12 @@ type Options struct {
 	Disks []Disk
 
 	Map MapOptions // where what may differ is kept for a process after this one
+	// Ledger, if set, carries what may differ across restarts of QEMU and of both hosts.
+	Ledger *ledger.Ledger
+	// Written, if set, is called for each write of the guest before it is acknowledged.
+	Written func(disk int, off, length int64)
+	// Check, if set, returns nil if no write has gone past the mirrors.
+	Check func(ctx context.Context) error
 
 	AckDeadline    time.Duration // longest silence of the peer while writes wait (1 s)
 	MaxStall       time.Duration // longest wait of one write on a slow but living link (5 s)
@@ -92,6 +100,8 @@ type State struct {
 	Total    int64     // bytes it is about; without a link, those of all disks
 	Full     bool      // it compares everything, and not only what may differ
 	Sent     int64     // bytes that differed in the present compare
+	Skipped  int64     // bytes of Compared that are holes on both hosts
+	Reason   string    // why whole disks are compared
 	Dirty    int64     // bytes that may differ, to the chunk
 	Waiting  int       // guest writes that are not acknowledged yet
 	Since    time.Time // the present compare began
@@ -100,10 +110,27 @@ type State struct {
 // Remaining is how long the compare will take if it goes on as it went until
 // now; 0: not known.
 func (s State) Remaining(now time.Time) time.Duration {
-	if s.Phase != Resync || s.Compared <= 0 || s.Compared >= s.Total {
+	rate := s.Rate(now)
+	if rate == 0 {
 		return 0
 	}
-	return time.Duration(float64(now.Sub(s.Since)) * float64(s.Total-s.Compared) / float64(s.Compared))
+	return time.Duration(float64(s.Total-s.Compared) / rate * float64(time.Second))
+}
+
+// Rate returns how many bytes a second the resync has compared, without holes; 0: not known.
+func (s State) Rate(now time.Time) float64 {
+	if s.Phase != Resync || s.Compared <= s.Skipped || s.Compared >= s.Total || !now.After(s.Since) {
+		return 0
+	}
+	return float64(s.Compared-s.Skipped) / now.Sub(s.Since).Seconds()
+}
+
+// Progress returns the part of the data that the resync has compared, from 0 to 1.
+func (s State) Progress() float64 {
+	if s.Total <= s.Skipped {
+		return 1
+	}
+	return max(0, float64(s.Compared-s.Skipped)/float64(s.Total-s.Skipped))
 }
 
 // Replicator is the owner's side for one guest.
@@ -126,7 +153,8 @@ type Replicator struct {
 	replica  []byte        // the Identity that work is about; nil: everything is in it
 	doubt    bool          // the replica may have what the disks never had
 	loaded   bool          // work came from an earlier process
-	expected []bool        // disks whose mirrors come back after that
+	expected []bool        // disks whose mirrors are about to connect
+	mirrored bool          // work has every write of this QEMU that the replica lacks
 	stalled  stalled
 	waiting  int
 }
@@ -167,10 +195,16 @@ func (r *Replicator) open() error {
 	if err != nil {
 		return fmt.Errorf("replicator of %s: %w", r.opts.Guest, err)
 	}
-	if known == nil {
+	switch {
+	case known != nil:
+	case r.opts.Ledger == nil:
 		_ = r.work.addAll() // as the file says already
 		r.work.file = file
 		return nil
+	default:
+		_, _ = r.add(r.bind())
+		r.work.file = file
+		return file.suspend()
 	}
 	r.loaded, r.replica = true, replica
 	for i, words := range known {
@@ -178,22 +212,33 @@ func (r *Replicator) open() error {
 		r.expected[i] = true
 	}
 	r.work.file = file
+	if r.opts.Ledger != nil {
+		r.bind()
+		r.opts.Ledger.Record(r.outOfSync())
+	}
 	r.log.Info("what may differ from the replica is known from an earlier process", "bytes", r.work.left)
 	return nil
 }
 
-// know makes the work what may differ from the peer's replica: everything if it
-// is not the one that is known; r.mu is held.
-func (r *Replicator) know(peer Peer) error {
-	if len(peer.Replica) > 0 && bytes.Equal(peer.Replica, r.replica) {
-		return nil
+// know extends the work by what may differ from the peer's replica: nothing if it is the known
+// one, what the ledgers say if they share a generation, and otherwise everything. r.mu is held.
+func (r *Replicator) know(peer Peer) (match ledger.Match, err error) {
+	same := len(peer.Replica) > 0 && bytes.Equal(peer.Replica, r.replica)
+	if r.opts.Ledger != nil {
+		if match, err = r.opts.Ledger.Match(peer.Ledger, same); err != nil {
+			return match, err
+		}
 	}
-	r.replica = nil
-	if err := r.work.addAll(); err != nil {
-		return err
+	if _, err := r.add(match.Differs); err != nil || same {
+		return match, err
+	}
+	if r.replica = nil; match.Generation == "" {
+		if err := r.work.addAll(); err != nil {
+			return match, err
+		}
 	}
 	r.replica = peer.Replica
-	return r.work.file.about(peer.Replica)
+	return match, r.work.file.about(peer.Replica)
 }
 
 func (r *Replicator) rate() int64 {
@@ -221,6 +266,7 @@ func (r *Replicator) state() State {
 	if l := r.link; l != nil {
 		s.Phase = l.phase()
 		s.Compared, s.Total, s.Full, s.Sent, s.Since = l.goal-r.work.left, l.goal, l.full, l.sent, l.began
+		s.Skipped, s.Reason = l.skipped, l.reason
 	}
 	return s
 }
@@ -248,12 +294,13 @@ func (r *Replicator) Recheck() error {
 	r.mu.Lock()
 	r.loaded = false
 	clear(r.expected)
-	err := r.work.addAll()
+	const reason = "writes may have gone past a disk mirror"
+	err := errors.Join(r.work.addAll(), r.dropGeneration(reason))
 	r.doubt = r.doubt || r.newest != nil // writes may have gone past one mirror and not another
 	if l := r.link; l != nil {
 		l.beginHold(false)
 		l.ready, l.sent, l.differed, l.began = false, 0, nil, time.Now()
-		l.goal, l.full = r.work.left, true
+		l.goal, l.full, l.skipped, l.reason = r.work.left, true, 0, reason
 		l.round++
 		l.disturbed++
 		l.wakeWorkers()

@@ -35,6 +35,18 @@ func (l *link) take(kind wire.Kind, body []byte) error {
 			return err
 		}
 		return l.deliver(reply)
+	case KindHoleReply:
+		var reply HoleReply
+		if err := decode(body, &reply); err != nil {
+			return err
+		}
+		return l.deliverHoles(reply)
+	case KindAccepted:
+		var m Accepted
+		if err := decode(body, &m); err != nil {
+			return err
+		}
+		return l.deliverAccepted(m)
 	case KindWhole:
 		var m Whole
 		if err := decode(body, &m); err != nil {

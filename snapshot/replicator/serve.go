@@ -24,7 +24,7 @@ func (r *Replicator) Listen() (Listeners, error) {
 		if bound[d.Socket] != nil {
 			continue
 		}
-		listener, err := listen(d.Socket)
+		listener, err := Listen(d.Socket)
 		if err != nil {
 			bound.Close()
 			return nil, fmt.Errorf("listen for the mirror of disk %s: %w", d.Name, err)
@@ -34,7 +34,8 @@ func (r *Replicator) Listen() (Listeners, error) {
 	return bound, nil
 }
 
-func listen(path string) (net.Listener, error) {
+// Listen binds a socket that QEMU connects to, over a stale one.
+func Listen(path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -93,6 +94,10 @@ func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 	}
 	r.mu.Lock()
 	r.work.file.close() // the file stays, for a process after this one
+	if r.opts.Ledger != nil {
+		r.opts.Ledger.Record(r.outOfSync())
+		r.opts.Ledger.Exact(r.mirrored)
+	}
 	r.mu.Unlock()
 	close(failures)
 	return <-failures

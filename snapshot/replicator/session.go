@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"vmctl/snapshot/ledger"
 	"vmctl/snapshot/undo"
 	"vmctl/snapshot/wire"
 )
@@ -27,7 +28,9 @@ type session struct {
 	telling    sync.Mutex    // held while an acknowledgement is sent: they rise
 	told       uint64        // the last one
 	hashes     chan HashRequest
+	holes      chan HoleRequest
 	wholes     chan whole
+	proposals  chan *ledger.Proposal
 	held       backlog     // writes that wait for the log of what is held
 	syncing    atomic.Bool // frames wait for a sync that has to come before them
 }
@@ -39,7 +42,8 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	defer stream.Close()
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
-	s := &session{r: r, stream: stream, wake: make(chan struct{}, 1), hashes: make(chan HashRequest, 64), wholes: make(chan whole, 4)}
+	s := &session{r: r, stream: stream, wake: make(chan struct{}, 1), hashes: make(chan HashRequest, 64), wholes: make(chan whole, 4),
+		holes: make(chan HoleRequest, 4), proposals: make(chan *ledger.Proposal, 1)}
 	s.held.init()
 	hello, err := greet(stream)
 	if err == nil {
@@ -96,7 +100,7 @@ func (s *session) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var beside sync.WaitGroup
-	for _, part := range []func(context.Context) error{s.acknowledge, s.hash, s.flush, s.applyHeld, s.settle} {
+	for _, part := range []func(context.Context) error{s.acknowledge, s.hash, s.flush, s.applyHeld, s.settle, s.acceptGenerations} {
 		beside.Go(func() {
 			if err := part(ctx); err != nil {
 				cancel(err)
@@ -136,6 +140,10 @@ func (s *session) receive(ctx context.Context) error {
 		return s.mark(ctx, body)
 	case KindHashRequest:
 		return s.queueHash(ctx, body)
+	case KindHoleRequest:
+		return s.queueHoles(ctx, body)
+	case KindPropose:
+		return s.queueProposal(ctx, body)
 	case KindHold:
 		return s.hold(ctx, body)
 	case KindWhole:
@@ -224,6 +232,11 @@ func (s *session) hash(ctx context.Context) error {
 		var m HashRequest
 		select {
 		case m = <-s.hashes:
+		case request := <-s.holes:
+			if err := s.answerHoles(request); err != nil {
+				return err
+			}
+			continue
 		case <-ctx.Done():
 			return nil
 		}

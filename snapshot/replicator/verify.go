@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 )
 
 var (
@@ -25,6 +26,7 @@ type Range struct {
 // Verified is how far a Verify has come.
 type Verified struct {
 	Compared, Total int64   // bytes
+	Skipped         int64   // bytes of Compared that are holes on both hosts
 	Differs         []Range // proved; Verify ends with the first ones
 	Unsettled       int64   // bytes of chunks that were written too often to be judged
 }
@@ -60,21 +62,46 @@ func (r *Replicator) Verify(ctx context.Context, tell func(Verified)) (Verified,
 	defer context.AfterFunc(l.ctx, cancel)()
 	pass := &verification{l: l, sources: newSources(r.opts.Disks), buf: make([]byte, batchSize)}
 	defer pass.sources.close()
+	data := make([][]span, len(r.opts.Disks))
 	for disk, d := range r.opts.Disks {
-		for off := int64(0); off < d.Size; off += batchSize {
-			b := &batch{disk: disk, off: off, length: min(batchSize, d.Size-off)}
-			if err := pass.batch(ctx, b, &v); err != nil {
-				return v, pass.why(ctx, err)
-			}
-			if len(v.Differs) > 0 {
+		var holes []span
+		for off := int64(0); off < d.Size && ctx.Err() == nil; off += holeWindow {
+			holes = append(holes, l.commonHoles(ctx, pass.sources, disk, off)...)
+		}
+		for _, hole := range holes {
+			v.Skipped += hole.to - hole.from
+		}
+		data[disk] = subtract(span{0, d.Size}, holes)
+	}
+	v.Compared = v.Skipped
+	for disk, spans := range data {
+		for _, s := range spans {
+			for off := s.from; off < s.to; off += batchSize {
+				b, began := &batch{disk: disk, off: off, length: min(batchSize, s.to-off)}, time.Now()
+				if err := pass.batch(ctx, b, &v); err != nil {
+					return v, pass.why(ctx, err)
+				}
+				if len(v.Differs) > 0 {
+					tell(v)
+					return v, pass.distrust(caller)
+				}
+				v.Compared += b.length
+				pass.yield(ctx, time.Since(began))
 				tell(v)
-				return v, pass.distrust(caller)
 			}
-			v.Compared += b.length
-			tell(v)
 		}
 	}
 	return v, nil
+}
+
+// yield pauses for as long as a batch took, if a write of the guest is waiting.
+func (p *verification) yield(ctx context.Context, took time.Duration) {
+	if p.l.r.State().Waiting > 0 {
+		select {
+		case <-time.After(min(took, maxYield)):
+		case <-ctx.Done():
+		}
+	}
 }
 
 func (r *Replicator) beginVerify() (*link, error) {
@@ -123,6 +150,10 @@ func (p *verification) distrust(ctx context.Context) error {
 	r.doubt = true
 	p.l.beginHold(false)
 	err := r.work.addAll()
+	if r.opts.Ledger != nil { // either copy may be the wrong one
+		err = errors.Join(err, r.opts.Ledger.Invalidate("a verification has found a difference"))
+		r.bind()
+	}
 	r.mu.Unlock()
 	if err != nil {
 		r.log.Error("the replica differs and is repaired, but not if this agent is killed now", "error", err)

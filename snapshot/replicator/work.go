@@ -110,6 +110,44 @@ func (w *work) addAll() (err error) {
 	return err
 }
 
+// skip takes whole chunks out of the work without comparing them, and returns their bytes. No
+// batch may be active.
+func (w *work) skip(disk int, s span) (skipped int64) {
+	d := &w.disks[disk]
+	first, end := s.from/chunkSize, chunksOf(s.to)
+	for at := first; at < end; {
+		word, count := int(at/64), min(64-at%64, end-at)
+		set := ^uint64(0) >> (64 - count) << (at % 64) & d.todo[word]
+		d.todo[word] &^= set
+		d.dirty[word] &^= set
+		w.todo -= bits.OnesCount64(set)
+		skipped += d.bytesOf(word, set)
+		at += count
+	}
+	w.left -= skipped
+	_ = w.file.keep(disk, d.dirty, int(first/64), int((end+63)/64)) // as in done
+	return skipped
+}
+
+// within returns how many bytes of a range may differ. The range is aligned to 64 chunks.
+func (w *work) within(disk int, off, length int64) (sum int64) {
+	d := &w.disks[disk]
+	for word := int(off / chunkSize / 64); word < min(len(d.dirty), int((off+length)/chunkSize/64)); word++ {
+		sum += d.bytesOf(word, d.dirty[word])
+	}
+	return sum
+}
+
+// hasWholeDisk reports whether every chunk of some disk may differ.
+func (w *work) hasWholeDisk() bool {
+	for i, d := range w.disks {
+		if w.left >= d.size && w.within(i, 0, int64(len(d.dirty))*64*chunkSize) == d.size {
+			return true
+		}
+	}
+	return false
+}
+
 // take takes a batch, chunks in a row, out of the work; it is active until done.
 func (w *work) take() (disk int, off, length int64, ok bool) {
 	if w.todo == 0 {

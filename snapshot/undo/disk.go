@@ -42,8 +42,10 @@ type Disk struct {
 	image    *durable.File
 	segments []*segment // oldest first; the last one takes records
 	held     *segment   // nil: no Hold
+	retained *retention // nil: no Retain
 	view     *View      // nil: there is none
 	since    since
+	observer Observer // nil: none
 	scratch  []byte
 	closed   bool
 	fresh    bool
@@ -106,6 +108,23 @@ func (d *Disk) open() error {
 
 func (d *Disk) undoPath() string { return d.path + ".undo" }
 
+// Observer is called before each change of the image. undone is set for a change that brings
+// older content back.
+type Observer func(off, length int64, undone bool)
+
+func (o Observer) note(off, length int64, undone bool) {
+	if o != nil {
+		o(off, length, undone)
+	}
+}
+
+// Observe sets the disk's observer.
+func (d *Disk) Observe(o Observer) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.observer = o
+}
+
 // Fresh says that Open made the image.
 func (d *Disk) Fresh() bool { return d.fresh }
 
@@ -158,6 +177,7 @@ func (d *Disk) WriteAt(p []byte, off int64) (int, error) {
 		return 0, err
 	}
 	d.since.note(off, int64(len(p)))
+	d.observer.note(off, int64(len(p)), false)
 	n, err := d.image.WriteAt(p, off)
 	if err != nil {
 		return n, fmt.Errorf("write %d bytes at %d of %s: %w", len(p), off, d.path, err)
@@ -176,6 +196,7 @@ func (d *Disk) Zero(off, length int64) error {
 		return err
 	}
 	d.since.note(off, length)
+	d.observer.note(off, length, false)
 	return d.zero(off, length)
 }
 
@@ -211,6 +232,7 @@ func (d *Disk) inside(off, length int64) error {
 func (d *Disk) Sync() error {
 	d.syncing.Lock()
 	defer d.syncing.Unlock()
+	d.syncRetained()
 	if err := d.syncLog(); err != nil {
 		return err
 	}
@@ -281,6 +303,7 @@ func (d *Disk) release() error {
 	for _, s := range d.segments {
 		all = append(all, s.file.Close())
 	}
+	d.stopRetaining()
 	if d.held != nil {
 		all = append(all, d.held.file.Close())
 	}

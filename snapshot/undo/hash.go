@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"fmt"
+
+	"golang.org/x/sys/unix"
 )
 
 // Sum identifies content: SHA-256 cut to 128 bits. Two chunks that differ and
@@ -77,4 +79,33 @@ func (d *Disk) Hash(off, length int64) (Sum, error) {
 		off, length = off+int64(len(part)), length-int64(len(part))
 	}
 	return Sum(hash.Sum(nil)[:16]), nil
+}
+
+// Holes returns the first holes of a range, up to limit of them.
+func (d *Disk) Holes(off, length int64, limit int) (holes []Span, err error) {
+	if err := d.inside(off, length); err != nil {
+		return nil, fmt.Errorf("find holes: %w", err)
+	}
+	d.reading.RLock()
+	defer d.reading.RUnlock()
+	for end := off + length; off < end && len(holes) < limit; {
+		data, err := d.nextData(off)
+		if err != nil {
+			return nil, err
+		}
+		if data > off {
+			holes = append(holes, Span{off, min(data, end)})
+		}
+		if data >= end {
+			break
+		}
+		err = d.image.Control(func(fd int) (err error) {
+			off, err = unix.Seek(fd, data, unix.SEEK_HOLE)
+			return err
+		})
+		if err != nil || off <= data { // the file system does not tell, or the data is gone again
+			break
+		}
+	}
+	return holes, nil
 }

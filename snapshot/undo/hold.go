@@ -107,6 +107,9 @@ func (d *Disk) Prepare(off, length int64) error {
 	if d.closed {
 		return fmt.Errorf("write %s: %w", d.path, ErrClosed)
 	}
+	if err := d.retain(off, length, false); err != nil {
+		return err
+	}
 	return d.preserveIn(d.held, off, length)
 }
 
@@ -114,6 +117,7 @@ func (d *Disk) Prepare(off, length int64) error {
 func (d *Disk) SyncHold() error {
 	d.syncing.Lock() // no Release or Close meanwhile
 	defer d.syncing.Unlock()
+	d.syncRetained()
 	d.mu.Lock()
 	s := d.held
 	if s == nil || !s.unsynced || d.closed {
@@ -122,7 +126,11 @@ func (d *Disk) SyncHold() error {
 	}
 	end := s.end
 	d.mu.Unlock()
-	err := s.file.SyncData()
+	return d.syncedTo(s, end, s.file.SyncData())
+}
+
+// syncedTo takes the result of a sync that began when the log ended at end.
+func (d *Disk) syncedTo(s *segment, end int64, err error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err != nil {

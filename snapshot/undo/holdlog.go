@@ -15,11 +15,22 @@ func (d *Disk) loadHold() error {
 	if _, err := os.Stat(d.holdPath()); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	s, err := openSegment(d.files, d.holdPath(), 0, d.size)
+	var err error
+	d.held, err = d.openHold(d.holdPath())
+	return err
+}
+
+// openHold opens a log in the format of a hold. The caller closes it, also after an error.
+func (d *Disk) openHold(path string) (*segment, error) {
+	s, err := openSegment(d.files, path, 0, d.size)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	s.hold, s.saved, d.held = true, blockSet{}, s
+	s.hold, s.saved = true, blockSet{}
+	return s, d.resumeHold(s)
+}
+
+func (d *Disk) resumeHold(s *segment) error {
 	if s.damage != nil {
 		return nil
 	}

@@ -142,6 +142,9 @@ func (d *Disk) preserve(off, length int64) error {
 	if d.closed {
 		return fmt.Errorf("write %s: %w", d.path, ErrClosed)
 	}
+	if err := d.retain(off, length, true); err != nil {
+		return err
+	}
 	if err := d.preserveIn(d.held, off, length); err != nil {
 		return err
 	}

@@ -131,6 +131,7 @@ func (d *Disk) undo(s *segment, all []record) error {
 		if err != nil {
 			return err
 		}
+		d.observer.note(r.offset, r.length, true)
 		if content == nil {
 			err = d.zero(r.offset, r.length)
 		} else {

@@ -54,14 +54,29 @@ func (d *Disk) Changed(name string) (spans []Span, known bool) {
 	if name == "" || d.since.kept != name {
 		return nil, false
 	}
+	return d.spans(d.since.blocks), true
+}
+
+// SinceView returns what was written since the marker of the last view, if that has this name.
+func (d *Disk) SinceView(name string) (spans []Span, known bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if name == "" || d.since.taken != name {
+		return nil, false
+	}
+	return d.spans(d.since.later), true
+}
+
+// spans returns the byte ranges of a set in ascending order.
+func (d *Disk) spans(blocks blockSet) (spans []Span) {
 	var regions []int64
-	for region := range d.since.blocks {
+	for region := range blocks {
 		regions = append(regions, region)
 	}
 	slices.Sort(regions)
 	for _, region := range regions {
 		for block := region * regionBlocks; block < (region+1)*regionBlocks; block++ {
-			if !d.since.blocks.has(block) {
+			if !blocks.has(block) {
 				continue
 			}
 			start, end := block*blockSize, min((block+1)*blockSize, d.size)
@@ -72,5 +87,5 @@ func (d *Disk) Changed(name string) (spans []Span, known bool) {
 			}
 		}
 	}
-	return spans, true
+	return spans
 }

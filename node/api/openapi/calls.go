@@ -91,6 +91,7 @@ func Calls() []Call {
 		{"POST /v1/vms/{vm}/console", api.Operate, "its serial line, after Upgrade: vmctl-console", nil, upgrade{}, ""},
 		{"POST /v1/vms/{vm}/screen", api.Operate, "its screen by VNC, after Upgrade: vmctl-console", nil, upgrade{}, ""},
 		{"GET /v1/vms/{vm}/logs", api.Operate, "its serial log", nil, octets{}, "follow?"},
+		{"POST /v1/vms/{vm}/export-kept", api.Administer, "write images of kept disks on this node", api.KeptExportOptions{}, lines{api.KeptExport{}}, ""},
 		{"DELETE /v1/vms/{vm}/kept/{epoch}", api.Administer, "remove kept disks", nil, nil, "here?"},
 		{"POST /v1/vms/{vm}/disks", api.Administer, "add a disk", vm.Disk{}, api.VM{}, "force?"},
 		{"DELETE /v1/vms/{vm}/disks/{disk}", api.Administer, "remove a disk", nil, api.VM{}, "delete?"},

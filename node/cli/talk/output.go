@@ -104,14 +104,29 @@ func YesNo(b bool, yes, no string) string {
 	return no
 }
 
-// Resync is how far a resync is, and how long it will take.
+// Resync is how far a resync or a verification is, and how long it will take.
 func Resync(r *api.Replica) string {
+	if v := r.Verifying; r.State == "synced" && v != nil {
+		return ", verifying " + Progress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds)
+	}
 	if r.State != "resync" {
 		return ""
 	}
-	text := fmt.Sprintf(" %.0f %%", 100*r.Progress)
-	if r.RemainingSeconds > 0 {
-		text += fmt.Sprintf(", %s left", Since(r.RemainingSeconds))
+	var rate int64
+	if r.Resync != nil {
+		rate = r.Resync.BytesPerSecond
+	}
+	return " " + Progress(r.Progress, rate, r.RemainingSeconds)
+}
+
+// Progress formats the progress of a long operation, with its rate and the time left if they are known.
+func Progress(done float64, bytesPerSecond int64, remainingSeconds float64) string {
+	text := fmt.Sprintf("%.0f %%", 100*done)
+	if bytesPerSecond > 0 {
+		text += fmt.Sprintf(", %s/s", Bytes(bytesPerSecond))
+	}
+	if remainingSeconds > 0 {
+		text += fmt.Sprintf(", %s left", Since(remainingSeconds))
 	}
 	return text
 }

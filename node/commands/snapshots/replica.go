@@ -60,9 +60,7 @@ func (s *Snapshots) keepSeen(ctx context.Context, g *guest.Guest, options api.Sn
 	for i, d := range spec.Disks {
 		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: seen.Disks[i].Size()})
 	}
-	if last, known := seen.Last(); known {
-		t.Earlier = []string{last}
-	}
+	t.Earlier = seen.Earlier()
 	if l.Memory {
 		t.Memory, t.Devices, t.Since = seen.Memory, seen.Blob, seen.Since
 	}

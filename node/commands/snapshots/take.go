@@ -169,10 +169,10 @@ func (s *Snapshots) instant(ctx context.Context, g *guest.Guest, shelf *snapshot
 		for _, d := range spec.Disks {
 			t.Files = append(t.Files, disk.Stamp(g.Disk(d).Path))
 		}
-		taken, err = g.Protect.Instants.TakeOff()
+		taken, err = g.Protect.Instants.TakeOff(ctx, protect.Taking{ID: t.ID, Passing: options.Passing})
 	} else {
 		taken, err = g.Protect.Instants.Take(ctx, m, protect.Taking{
-			ID: t.ID, Memory: !options.NoMemory, Quiesce: options.Quiesce, Usable: func(id string) bool { return shelf.Remembers(ctx, g.ID, id) },
+			ID: t.ID, Passing: options.Passing, Memory: !options.NoMemory, Quiesce: options.Quiesce, Usable: func(id string) bool { return shelf.Remembers(ctx, g.ID, id) },
 		})
 	}
 	if err != nil {
@@ -186,7 +186,10 @@ func (s *Snapshots) instant(ctx context.Context, g *guest.Guest, shelf *snapshot
 		s.Commands.Log.Info("the disks are read whole", "vm", g.Name(), "reason", err)
 	}
 	if t.Changed = taken.Changed; m == nil {
-		t.Earlier, t.Changed = now.Record.Snapshots, func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
+		t.Earlier, t.Changed = append(t.Earlier, now.Record.Snapshots...), func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
+			if changed, err := taken.Changed(ctx, disk, earlier); err == nil {
+				return changed, nil
+			}
 			return shelf.Untouched(ctx, t.Record, disk, earlier)
 		}
 	}

@@ -43,7 +43,7 @@ from ansible.module_utils.basic import AnsibleModule
 from ansible_collections.vmctl.hosts.plugins.module_utils.agent import SOCKET, Agent
 
 ONCE = ("kernel", "initrd", "cloud_init", "disks")
-SIZES = ("memory", "max_memory", "size", "resync_rate", "io_read", "io_write", "net_rate")
+SIZES = ("memory", "max_memory", "size", "resync_rate", "hot_set", "io_read", "io_write", "net_rate")
 
 
 def size(value):

@@ -1,0 +1,49 @@
+package api
+
+import (
+	"context"
+	"net/http"
+)
+
+// KeptExportOptions select kept disks of the node that is asked, and a directory of that node.
+type KeptExportOptions struct {
+	Epoch     uint64 `json:"epoch"`
+	Directory string `json:"directory"`
+}
+
+// KeptExport is the progress or the result of an export of kept disks.
+type KeptExport struct {
+	VM         string   `json:"vm"`
+	DoneBytes  int64    `json:"done_bytes"` // of the current disk
+	TotalBytes int64    `json:"total_bytes"`
+	Done       bool     `json:"done"`
+	Files      []string `json:"files,omitempty"`
+	// Exact is set if the files are the old disks byte for byte. Otherwise blocks that were
+	// written later have their current content.
+	Exact bool `json:"exact"`
+}
+
+// KeptExporter turns kept blocks into disk images.
+type KeptExporter interface {
+	ExportKept(ctx context.Context, name string, options KeptExportOptions, tell func(KeptExport)) (KeptExport, error)
+}
+
+func (b *Backend) exportKept(w http.ResponseWriter, r *http.Request) {
+	var options KeptExportOptions
+	if err := readJSON(r, &options); err != nil {
+		b.fail(w, r, err)
+		return
+	}
+	progress(b, w, r, func(tell func(KeptExport)) (KeptExport, error) {
+		return b.KeptExporter.ExportKept(r.Context(), r.PathValue("vm"), options, tell)
+	})
+}
+
+// ExportKept writes images of kept disks. each is called with the progress, and last with the result.
+func (c *Client) ExportKept(ctx context.Context, name string, options KeptExportOptions, each func(KeptExport) error) (KeptExport, error) {
+	last, err := carryOut(ctx, c, name, "export-kept", options, each)
+	if err == nil && !last.Done {
+		err = Errorf(Unreachable, "the agent stopped reporting the export of the kept disks of %s", name)
+	}
+	return last, err
+}

@@ -1,0 +1,256 @@
+package standby
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/snapshot/durable"
+	"vmctl/snapshot/undo"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// A former owner's raw disks become the replica in place. Each block that the resync overwrites
+// is kept first, durably. Later writes are kept too, so that the replica and the kept blocks
+// still give the old disk, until the guest runs here again or the blocks reach their limit.
+
+const divergedSuffix = ".diverged"
+
+func (s *Side) keptDir(epoch uint64) string {
+	return filepath.Join(s.guest.Layout.State, fmt.Sprintf("%s%d", keptPrefix, epoch))
+}
+
+// reusable returns the former owner's disks that can become the replica in place.
+func (s *Side) reusable(place records.Place, request records.OpenRequest) (disks []records.DiskSize) {
+	for _, d := range request.Disks {
+		info, err := os.Lstat(s.replicaImage(d.Name))
+		if err != nil || info.Size() == 0 || info.Size() > d.Size {
+			continue
+		}
+		if d.Size = info.Size(); s.isReplicas(d, place.Replica) {
+			disks = append(disks, d)
+		}
+	}
+	return disks
+}
+
+// keepInPlace moves all files but the reused disks into the kept directory, and creates an empty
+// log for each reused disk there. It can be repeated.
+func (s *Side) keepInPlace(kept string, reused []records.DiskSize) error {
+	if err := (durable.Files{}).MakeDir(kept); err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(s.guest.Layout.Disks())
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		path := filepath.Join(s.guest.Layout.Disks(), entry.Name())
+		if slices.ContainsFunc(reused, func(d records.DiskSize) bool { return s.replicaDisk(d.Name) == path }) {
+			continue
+		}
+		if err := disk.Rename(path, filepath.Join(kept, entry.Name())); err != nil {
+			return err
+		}
+	}
+	for _, d := range reused {
+		if err := undo.CreateRetained(durable.Files{}, filepath.Join(kept, d.Name+divergedSuffix), d.Size); err != nil {
+			return err
+		}
+	}
+	return disk.SyncDirectory(s.guest.Layout.Disks())
+}
+
+// divergedLog returns the log that retains the old content of a replica's disk, or "".
+func (s *Side) divergedLog(place records.Place, name string) string {
+	if place.Retained == nil {
+		return ""
+	}
+	path := filepath.Join(s.keptDir(place.Retained.Epoch), name+divergedSuffix)
+	if disk.Missing(path) {
+		return ""
+	}
+	return path
+}
+
+// isPrecious reports whether kept disks have acknowledged writes that the new owner lacks.
+func (s *Side) isPrecious(epoch uint64) bool {
+	return disk.Missing(filepath.Join(s.keptDir(epoch), wholeMark))
+}
+
+// retentionLimit returns the size at which a log stops following the replica; 0: it must not.
+func (s *Side) retentionLimit(r records.Retained, diskSize int64) int64 {
+	switch {
+	case !r.Resynced:
+		return 0
+	case s.isPrecious(r.Epoch):
+		return r.Diverged + max(diskSize/4, int64(vm.GiB))
+	}
+	return r.Diverged + int64(vm.GiB)
+}
+
+// retention returns how the replica retains the old content of its disks, or nil.
+func (s *Side) retention(place records.Place) *checkpoint.Retention {
+	if place.Retained == nil {
+		return nil
+	}
+	r := *place.Retained
+	return &checkpoint.Retention{
+		Log:   func(name string) string { return s.divergedLog(place, name) },
+		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
+		Resynced: func(bytes int64) error {
+			r.Resynced, r.Diverged = true, bytes
+			return s.guest.WritePlace(func(p *records.Place) {
+				if p.Retained != nil {
+					p.Retained = new(r)
+				}
+			})
+		},
+		Abandon: func(why error) error {
+			if now := s.guest.Now().Place.Retained; now != nil && !now.Resynced && s.isPrecious(now.Epoch) {
+				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or give them up with `vmctl vm kept %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
+			}
+			return s.endRetention(events.OneLine(why.Error()))
+		},
+	}
+}
+
+// endRetention records that the kept blocks no longer follow the replica.
+func (s *Side) endRetention(why string) error {
+	was := s.guest.Now().Place.Retained
+	if was == nil {
+		return nil
+	}
+	if err := s.guest.WritePlace(func(p *records.Place) { p.Retained = nil }); err != nil {
+		return err
+	}
+	s.retentionEnded(was, why)
+	return nil
+}
+
+func (s *Side) retentionEnded(was *records.Retained, why string) {
+	if was == nil {
+		return
+	}
+	severity, name := events.Info, s.guest.Name()
+	if s.isPrecious(was.Epoch) {
+		severity = events.Warning
+	}
+	s.host.Journal.Record(severity, "kept-inexact", name, fmt.Sprintf(
+		"the kept blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks stay; an export takes all others from the current disks", name, was.Epoch, why))
+	s.host.Soon()
+}
+
+// spareDiverged turns a replica's image that is about to be deleted or shrunk back into the old
+// disk, if only the two together have acknowledged writes.
+func (s *Side) spareDiverged(name string) error {
+	place := s.guest.Now().Place
+	log := s.divergedLog(place, name)
+	if log == "" {
+		return nil
+	}
+	image := strings.TrimSuffix(log, divergedSuffix) + "." + vm.FormatRaw
+	_, ofUser := place.UserFile(name)
+	if disk.Missing(image) && (!s.isPrecious(place.Retained.Epoch) || ofUser || disk.Rename(s.replicaImage(name), image) != nil) {
+		return s.endRetention("the replica of disk " + name + " was removed")
+	}
+	file, err := os.OpenFile(image, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	blocks, err := undo.OpenDiverged(log)
+	if err != nil {
+		return err
+	}
+	defer blocks.Close()
+	if err := errors.Join(blocks.Apply(file), file.Sync()); err != nil {
+		return err
+	}
+	return os.Remove(log)
+}
+
+// spareUnwanted calls spareDiverged for the disks that are removed or have become smaller.
+func (s *Side) spareUnwanted(wanted []records.DiskSize) error {
+	for _, d := range s.guest.Now().Place.Disks {
+		if slices.ContainsFunc(wanted, func(w records.DiskSize) bool { return w.Name == d.Name && w.Size >= d.Size }) {
+			continue
+		}
+		if err := s.spareDiverged(d.Name); err != nil {
+			return fmt.Errorf("keep the old content of disk %s: %w", d.Name, err)
+		}
+	}
+	return nil
+}
+
+// ExportKept writes a raw image of each disk that is kept as blocks into a directory. It returns
+// the new files, and whether they are exactly the old disks.
+func (s *Side) ExportKept(ctx context.Context, k records.Kept, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
+	entries, err := os.ReadDir(k.Path)
+	if err != nil {
+		return nil, false, err
+	}
+	for _, entry := range entries {
+		name, ok := strings.CutSuffix(entry.Name(), divergedSuffix)
+		if !ok {
+			continue
+		}
+		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, k.Epoch, vm.FormatRaw))
+		if err := s.exportDisk(ctx, filepath.Join(k.Path, entry.Name()), s.baseOf(k, name), path, progress); err != nil {
+			return files, false, fmt.Errorf("export disk %s to %s: %w", name, path, err)
+		}
+		files = append(files, path)
+	}
+	retained := s.guest.Now().Place.Retained
+	return files, retained != nil && retained.Epoch == k.Epoch, nil
+}
+
+// baseOf returns the raw image that has the blocks which did not diverge, or "".
+func (s *Side) baseOf(k records.Kept, name string) string {
+	if spared := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.Missing(spared) {
+		return spared
+	}
+	for _, d := range s.guest.Spec().Disks {
+		if file := s.guest.Disk(d); d.Name == name && file.Format == vm.FormatRaw && !disk.Missing(file.Path) {
+			return file.Path
+		}
+	}
+	return ""
+}
+
+func (s *Side) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
+	blocks, err := undo.OpenDiverged(log)
+	if err != nil {
+		return err
+	}
+	defer blocks.Close()
+	if !disk.Missing(path) {
+		return os.ErrExist
+	}
+	image, err := os.OpenFile(path+".part", os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err = errors.Join(err, image.Close()); err != nil {
+			_ = os.Remove(image.Name())
+		}
+	}()
+	if base != "" {
+		if err := disk.CopyData(ctx, base, image, blocks.Size(), progress); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(blocks.Apply(image), image.Sync()); err != nil {
+		return err
+	}
+	return disk.Rename(image.Name(), path)
+}
