@@ -225,6 +225,12 @@ bench-checkpoints: PACKAGES += sqlite3
 bench-checkpoints: deps guest
 	go run ./node/e2e/bench/checkpoints $(CHECKPOINTS)
 
+# Time unprotected and bytes read after restarts, migrations and crashes, beside the release.
+RESYNC ?=
+.PHONY: bench-resync
+bench-resync: deps
+	go run ./node/e2e/bench/resync $(RESYNC)
+
 # A lease's end to the guest's first output, with a QEMU that waits and without.
 TAKEOVER ?=
 .PHONY: bench-takeover

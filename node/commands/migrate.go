@@ -224,6 +224,14 @@ func (o *move) check(ctx context.Context, options api.MigrationOptions) error {
 	if problem := o.room(ctx, said.Room); problem != "" {
 		problems = append(problems, problem)
 	}
+	if _, kept := c.Peer.KeptOf(o.guest.ID); !options.Force && !o.away {
+		for _, k := range kept {
+			if k.Blocks && !k.Inexact && !k.Whole {
+				problems = append(problems, fmt.Sprintf("node %s keeps acknowledged writes that only it has, and can export them exactly only while it has the replica: "+
+					"run `vmctl vm kept %s --export %d --to DIR` there, then migrate with --force", o.said.To, name, k.Epoch))
+			}
+		}
+	}
 	if now.Running() {
 		if slices.ContainsFunc(o.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {
 			o.said.Warnings = append(o.said.Warnings, fmt.Sprintf("connections of %s through --nic user end with its move: they have the address of node %s", name, c.Node))

@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -81,14 +80,8 @@ func (b *bench) wentOn(from, to *lab.Host, since time.Time) {
 		b.t.Error(said)
 	}
 	said := events(to, "replica-synced")
-	var all, sent int64
-	if i := strings.Index(said, "all "); i < 0 {
-		b.t.Errorf("nothing was compared: %q", said)
-	} else if _, err := fmt.Sscanf(said[i:], "all %d bytes of its disks were compared, %d sent", &all, &sent); err != nil {
-		b.t.Errorf("%q: %v", said, err)
-	}
 	b.t.Logf("the resync after the handover: %s", said)
-	if sent > all/16 { // the records of some seconds, not the file system
-		b.t.Errorf("%d of %d bytes were sent", sent, all)
+	if said == "" || strings.Contains(said, "all ") {
+		b.t.Errorf("the resync is not partial: %q", said)
 	}
 }

@@ -12,21 +12,19 @@ import (
 )
 
 // TestAgentAwayTooLong keeps the owner's agent away until QEMU has given up on it:
-// the guest's writes may have gone past the mirrors, and all is compared, although
-// the map of what was written is there.
+// the guest's writes have gone past the mirrors, and QEMU's dirty bitmap has them.
 func TestAgentAwayTooLong(t *testing.T) {
 	b := sharedBench(t, resumed)
 	pid := b.A.QEMU(t.Context(), b.vm.UUID)
 	b.must(b.Cut(t.Context(), b.A, b.B))
 	b.writesAlone(0)
 	b.killAgent(b.A)
-	time.Sleep(blocks.ReconnectDelay*time.Second + 3*time.Second) // the absence is the subject
+	time.Sleep((blocks.ReconnectDelay+blocks.IntentDelay)*time.Second + 3*time.Second) // the absence is the subject
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(b.Heal(t.Context()))
-	if v := b.resynced("after QEMU's reconnect delay", api.ResyncFull); v.PID != pid {
+	if v := b.resynced("after QEMU's reconnect delay", api.ResyncPartial); v.PID != pid {
 		t.Errorf("QEMU is process %d, it was %d", v.PID, pid)
 	}
-	// A write that merely waits for QEMU to reconnect causes a full resync, too.
 	if log := string(b.logOf(b.A)); !strings.Contains(log, "mirror job is") {
 		t.Errorf("the agent did not find a failed mirror job:\n%s", log)
 	}

@@ -17,7 +17,7 @@ import (
 
 // TestPartialResync cuts the way to the peer while the guest writes: when it is
 // back only what was written is sent, also if the owner's agent was killed
-// meanwhile. After a power cut of the owner everything is compared.
+// meanwhile. After a power cut of the owner the hot set is compared too.
 func TestPartialResync(t *testing.T) {
 	b := sharedBench(t, resumed)
 	pid := b.A.QEMU(t.Context(), b.vm.UUID)
@@ -45,7 +45,7 @@ func TestPartialResync(t *testing.T) {
 	b.powerCut(b.A)
 	b.must(b.Heal(t.Context()))
 	b.must(b.A.PowerOn(t.Context()))
-	b.resynced("after a power cut", api.ResyncFull)
+	b.resynced("after a power cut", api.ResyncPartial)
 	b.bounded(b.B)
 }
 
@@ -105,7 +105,11 @@ func (b *bench) resynced(what, kind string) api.VM {
 	v := b.synced(b.A)
 	r := v.Replica.Resync
 	b.t.Logf("%s: %+v", what, r)
-	if r.Kind != kind || kind == api.ResyncPartial && (r.TotalBytes > 16<<20 || r.SentBytes > r.TotalBytes) || r.TotalBytes < r.SentBytes {
+	limit := int64(16 << 20)
+	if strings.Contains(what, "power cut") {
+		limit = 256 << 20 // whole extents of the activity log
+	}
+	if r.Kind != kind || kind == api.ResyncPartial && (r.TotalBytes > limit || r.SentBytes > r.TotalBytes) || r.TotalBytes < r.SentBytes {
 		b.t.Errorf("%s: %+v, want %s", what, r, kind)
 	}
 	out, err := b.A.CLI(b.t.Context(), "vm", "verify", lab.GuestName)

@@ -226,7 +226,10 @@ func TestRejoin(t *testing.T) {
 	if kept.Node != b.A.Name || kept.Epoch != b.vm.Epoch || kept.Bytes == 0 || !kept.ReplicaComplete {
 		t.Errorf("kept: %+v", kept)
 	}
-	report, err := testguest.VerifyDisk(t.Context(), filepath.Join(kept.Path, "disk0.raw"))
+	exported := t.TempDir()
+	_, err = b.A.CLI(t.Context(), "vm", "kept", lab.GuestName, "--export", fmt.Sprint(kept.Epoch), "--to", exported)
+	b.must(err)
+	report, err := testguest.VerifyDisk(t.Context(), filepath.Join(exported, fmt.Sprintf("%s-disk0-epoch-%d.raw", lab.GuestName, kept.Epoch)))
 	b.must(err)
 	t.Logf("a wrote up to counter %d, b went on from %d; kept: %s", before.Counter, stint.From, report)
 	var counter uint64

@@ -56,7 +56,7 @@
 //
 // The work is a bit per 64 KiB chunk, and says for one replica, named by its
 // Identity: outside of these chunks, and of writes that QEMU has not been answered,
-// disk and replica are equal. It begins as everything. A chunk goes in when a write
+// disk and replica are equal. It begins as the ledger's map. A chunk goes in when a write
 // to it is answered while the replica is outdated and there is no link (before the
 // answer), and when the guest discards it. It goes out when it was compared over a
 // link. So a link that is lost loses nothing of a compare, and one that is back
@@ -71,29 +71,10 @@
 // it is made anew, and the caller looks (before it keeps the mirrors, and before the
 // replica counts).
 //
-// Why the map is not synced to the disk: nothing makes it true after a power cut of
-// the owner, nor after the death of its QEMU. QEMU writes the disk first and the
-// mirror then, so the disk may have a write that no agent has heard of, and may lack
-// one, not flushed by the guest, that the replica has. No map on this side of the
-// mirror knows either. Therefore the file names the boot of the host and the QEMU
-// process, belongs on a tmpfs, and means nothing to any other.
-//
-//	what happened                                          what is compared
-//	the link was lost, the agent lives                     what was written meanwhile
-//	a compare was cut off                                  the rest of it, and that
-//	agent killed or restarted, QEMU's mirrors are good     the same, from the map
-//	agent away for longer than the reconnect-delay         everything
-//	a mirror job failed, or a mirror connected unexpectedly  everything
-//	QEMU ended, was killed, or started; a new owner        everything
-//	power cut or crash of the owner's host                 everything
-//	peer's agent killed, restarted, upgraded               as if the link was lost
-//	peer's host shut down, or crashed without a stream     as if the link was lost
-//	peer's host crashed while a stream was served          everything
-//	peer failed to flush, rolled back, was taken over      everything
-//	Verify has found a difference                          everything
-//	a peer, or an owner, of the version before             everything
-//	the map's file cannot be read, or is of anything else  everything
-//	a block of it is damaged                               the 252 MiB it is about
+// The map is not synced: it names the boot of the host and the QEMU process, belongs on a
+// tmpfs, and is suspended while the mirrors are down. Without a usable map, and for a replica
+// with another Identity, the ledgers of both hosts say what may differ. Without those, everything
+// is compared. docs/resync.md lists the cases.
 //
 // What remains trusted: that a byte of either disk is changed by nobody else. For
 // that there is Verify.

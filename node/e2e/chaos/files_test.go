@@ -42,6 +42,7 @@ func (c *chaos) sameFiles(h *lab.Host, owner bool) error {
 // mayBe are files that tell of the past and stay.
 var mayBe = []string{
 	"s/guests/UUID/exit.json", "s/guests/UUID/serial.log", "s/guests/UUID/qemu.log", "s/guests/UUID/sequence",
+	"s/guests/UUID/ledger", "s/guests/UUID/activity.log", "r/g/UUID8/watch.sock",
 	"s/guests/UUID/exit.json.new", // of a guard that was killed over it: the next one's takes its place
 	"s/guests/UUID/guest.json",    // written every few seconds: the first look may have come before
 	"r/g/UUID8/guard.sock.lock",   // a lock's file must not be removed while another may wait for it

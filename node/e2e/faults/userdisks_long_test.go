@@ -167,11 +167,15 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			})
 			for _, u := range guests {
 				s.protected(s.B, u.guest)
+				kept := filepath.Join(s.A.StateDir(), "guests", u.show(s.A).UUID, "kept-epoch-1", "disk0.moved."+u.format)
+				if u.format == "raw" && !s.released() {
+					u.do(s.A, "vm", "kept", u.guest, "--export", "1", "--to", s.dir)
+					kept = filepath.Join(s.dir, u.guest+"-disk0-epoch-1.raw")
+				}
 				u.do(s.B, "migrate", u.guest)
 				if wrong := cmp.Or(u.returned(1), u.owned()); wrong != "" {
 					return wrong
 				}
-				kept := filepath.Join(s.A.StateDir(), "guests", u.show(s.A).UUID, "kept-epoch-1", "disk0.moved."+u.format)
 				if wrong := u.holds(kept, u.format, 2); wrong != "" {
 					return wrong
 				}

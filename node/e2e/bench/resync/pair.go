@@ -1,0 +1,166 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/e2e/lab"
+)
+
+const (
+	guest   = "db"
+	written = 64 << 20
+	// settle lets the guest write, and lets the previous event end.
+	settle = 8 * time.Second
+)
+
+// pair is a lab with the guest.
+type pair struct {
+	*lab.Lab
+	owner, peer *lab.Host
+	vm          api.VM
+}
+
+// event interrupts replication, and returns when both agents run.
+type event struct {
+	name   string
+	inject func(context.Context, *pair) error
+}
+
+func command(args ...string) func(context.Context, *pair) error {
+	return func(ctx context.Context, p *pair) error { return p.owner.Vmctl(ctx, args...) }
+}
+
+// events has the unclean ones last, because a verification follows each of them.
+var events = []event{
+	{"stop and start", func(ctx context.Context, p *pair) error {
+		return errors.Join(p.stop(ctx), p.owner.Vmctl(ctx, "vm", "start", guest))
+	}},
+	{"live migration", command("migrate", guest)},
+	{"clean reboot of the peer", func(ctx context.Context, p *pair) error { return reboot(ctx, p.peer) }},
+	{"clean reboot of the owner", func(ctx context.Context, p *pair) error {
+		return errors.Join(p.stop(ctx), reboot(ctx, p.owner), lab.Eventually(ctx, time.Minute, func() error {
+			return p.owner.Vmctl(ctx, "vm", "start", guest)
+		}))
+	}},
+	{"restart of the owner's agent, as in an upgrade", func(ctx context.Context, p *pair) error {
+		return errors.Join(terminate(p.owner), p.owner.StartAgent(ctx))
+	}},
+	{"a disk is grown", command("vm", "disk", "resize", guest, "disk0", "+100G")},
+	{"a disk is added", command("vm", "disk", "add", guest, "100G,name=data")},
+	{"power cut of the peer", func(ctx context.Context, p *pair) error {
+		return errors.Join(p.peer.PowerCut(ctx), p.peer.PowerOn(ctx))
+	}},
+	{"killed QEMU", func(ctx context.Context, p *pair) error {
+		pid := p.vm.PID
+		return errors.Join(syscall.Kill(pid, syscall.SIGKILL), p.await(ctx, func(v api.VM) error {
+			if v.PID == pid {
+				return errors.New("the agent has not noticed the end of QEMU")
+			}
+			return nil
+		}))
+	}},
+	{"power cut of both hosts", func(ctx context.Context, p *pair) error {
+		return errors.Join(p.owner.PowerCut(ctx), p.peer.PowerCut(ctx), p.peer.PowerOn(ctx), p.owner.PowerOn(ctx))
+	}},
+	{"power cut of the owner, with a failover", func(ctx context.Context, p *pair) error {
+		failed := p.owner
+		return errors.Join(failed.PowerCut(ctx), p.await(ctx, lab.InState("running")), failed.PowerOn(ctx))
+	}},
+}
+
+func terminate(h *lab.Host) error {
+	if err := h.Signal(syscall.SIGTERM); err != nil {
+		return err
+	}
+	<-h.Gone()
+	return nil
+}
+
+func reboot(ctx context.Context, h *lab.Host) error {
+	return errors.Join(terminate(h), h.PowerCut(ctx), h.PowerOn(ctx))
+}
+
+func (p *pair) stop(ctx context.Context) error {
+	return p.owner.Vmctl(ctx, "vm", "stop", guest, "--timeout", "1s")
+}
+
+func (p *pair) create(ctx context.Context, size int64) error {
+	if err := p.Form(ctx); err != nil {
+		return err
+	}
+	image := filepath.Join(p.A.Dir(), "data.raw")
+	if err := lab.DataDisk(image, size, written); err != nil {
+		return err
+	}
+	if err := p.A.Vmctl(ctx, "vm", "create", guest, "--memory", "32M", "--disk", "image="+image, "--protection", "restart", "--force"); err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(image), p.A.Vmctl(ctx, "vm", "start", guest), p.await(ctx, lab.Synced))
+}
+
+// await waits until the host that runs the guest shows it in some state.
+func (p *pair) await(ctx context.Context, test func(api.VM) error) error {
+	return lab.Eventually(ctx, 20*time.Minute, func() error {
+		for _, hosts := range [][2]*lab.Host{{p.A, p.B}, {p.B, p.A}} {
+			if v, err := hosts[0].API().VM(ctx, guest); err == nil && v.Owner == hosts[0].Name && v.PID != 0 {
+				p.owner, p.peer, p.vm = hosts[0], hosts[1], v
+				return test(v)
+			}
+		}
+		return fmt.Errorf("no host runs %s", guest)
+	})
+}
+
+// lastResync returns the time of the owner's newest event replica-synced.
+func (p *pair) lastResync(ctx context.Context) (at time.Time, err error) {
+	err = p.owner.API().Events(ctx, api.EventFilter{}, func(e api.Event) error {
+		if e.Kind == "replica-synced" {
+			at = e.Time.Time
+		}
+		return nil
+	})
+	return at, err
+}
+
+func (p *pair) measure(ctx context.Context, e event, sample *Sample) error {
+	time.Sleep(settle)
+	for _, h := range []*lab.Host{p.A, p.B} {
+		if err := lab.Evict(filepath.Join(h.StateDir(), "guests", p.vm.UUID, "disks", "disk0.raw")); err != nil {
+			return err
+		}
+	}
+	before, err := p.Reads(ctx)
+	if err != nil {
+		return err
+	}
+	injected := time.Now()
+	if err := errors.Join(e.inject(ctx, p), p.await(ctx, lab.InState("running"))); err != nil {
+		return err
+	}
+	began := time.Now()
+	// The owner may show a complete replica until it notices the event. Some events cause no resync.
+	err = p.await(ctx, func(v api.VM) error {
+		at, err := p.lastResync(ctx)
+		if err == nil && at.Before(injected) && time.Since(began) < 5*time.Second {
+			err = errors.New("there was no resync yet")
+		}
+		sample.Seconds, sample.Sent = max(0, at.Sub(began).Seconds()), 0
+		if at.After(injected) && v.Replica != nil && v.Replica.Resync != nil {
+			sample.Sent = v.Replica.Resync.SentBytes
+		}
+		return errors.Join(err, lab.Synced(v))
+	})
+	if err != nil {
+		return err
+	}
+	after, err := p.Reads(ctx)
+	sample.Read = after.Since(before)
+	return err
+}

@@ -1,0 +1,101 @@
+package lab
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// writerCode is a boot sector that writes 16 blocks of 4 KiB to random places of its disk at each
+// timer tick, about 290 a second. Its disk address packet is at 0x7d00, the number of blocks at 0x7d10.
+var writerCode = []byte{
+	0x31, 0xc0, // xor ax, ax
+	0x8e, 0xd8, // mov ds, ax
+	0xfb,             // sti
+	0xf4,             // tick: hlt
+	0xb9, 0x10, 0x00, // mov cx, 16
+	0x0f, 0x31, // next: rdtsc
+	0x66, 0x69, 0xc0, 0xb1, 0x79, 0x37, 0x9e, // imul eax, eax, 0x9e3779b1
+	0x66, 0xa3, 0x00, 0x80, // mov [buffer], eax
+	0x66, 0xc1, 0xe8, 0x04, // shr eax, 4
+	0x66, 0x31, 0xd2, // xor edx, edx
+	0x66, 0xf7, 0x36, 0x10, 0x7d, // div dword [blocks]
+	0x66, 0x42, // inc edx
+	0x66, 0xc1, 0xe2, 0x03, // shl edx, 3
+	0x66, 0x89, 0x16, 0x08, 0x7d, // mov [packet.lba], edx
+	0xbe, 0x00, 0x7d, // mov si, packet
+	0xb8, 0x00, 0x43, // mov ax, 0x4300
+	0xb2, 0x80, // mov dl, 0x80
+	0xcd, 0x13, // int 0x13
+	0xe2, 0xd0, // loop next
+	0xeb, 0xca, // jmp tick
+}
+
+// DataDisk creates a raw image that is full of random data. A guest that boots from it writes
+// at random to its first `written` bytes, or halts if that is 0.
+func DataDisk(path string, size, written int64) (err error) {
+	sector := make([]byte, 512)
+	copy(sector, bootCode)
+	if written > 0 {
+		copy(sector, writerCode)
+		copy(sector[0x100:], []byte{0x10, 0, 8, 0, 0x00, 0x80, 0, 0})
+		binary.LittleEndian.PutUint32(sector[0x110:], uint32(written/4096-1))
+	}
+	sector[510], sector[511] = 0x55, 0xaa
+	file, err := os.Create(path)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, file.Close()) }()
+	content := io.LimitReader(io.MultiReader(bytes.NewReader(sector), rand.NewChaCha8([32]byte{8})), size)
+	_, err = io.CopyBuffer(struct{ io.Writer }{file}, content, make([]byte, 1<<20))
+	return err
+}
+
+// Evict flushes a file and drops it from the page cache.
+func Evict(path string) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	return errors.Join(file.Sync(), unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED))
+}
+
+// Reads maps each process of a lab to the bytes that it has read from files and sockets.
+type Reads map[int]int64
+
+// Reads returns the counters of the processes that run now.
+func (l *Lab) Reads(ctx context.Context) (Reads, error) {
+	reads := Reads{}
+	for _, h := range l.hosts() {
+		processes, err := h.Processes(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for _, p := range processes {
+			text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", p.PID))
+			if fields := strings.Fields(string(text)); err == nil && len(fields) > 1 { // else it has ended
+				reads[p.PID], _ = strconv.ParseInt(fields[1], 10, 64)
+			}
+		}
+	}
+	return reads, nil
+}
+
+// Since returns the bytes that were read after an earlier reading, by processes that still run.
+func (r Reads) Since(before Reads) (sum int64) {
+	for pid, bytes := range r {
+		sum += max(0, bytes-before[pid])
+	}
+	return sum
+}
