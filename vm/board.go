@@ -167,6 +167,9 @@ func (s Spec) diskDevice(i int, l Layout) []string {
 			"-tpmdev", "emulator,id=tpm0,chardev=swtpm", "-device", "tpm-tis,tpmdev=tpm0,ppi=off",
 		}
 	case BusSATA:
+		if s.Protection.Level != ProtectNone { // a drain during a TRIM hangs QEMU before 10.0.10, and a mirror drops it anyway
+			rest += ",discard_granularity=0"
+		}
 		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.port(i), top, rest)}
 	}
 	// The number of queues is part of the state, so it does not follow the number of vCPUs.

@@ -25,7 +25,22 @@ func (s *Side) Ended(exit vm.Exit) {
 }
 
 // EndedUnseen tells the ledger that no QEMU runs. One may have ended while no agent was there.
-func (s *Side) EndedUnseen() { s.endRun(false) }
+func (s *Side) EndedUnseen() {
+	s.endRun(false)
+	if s.guest.Now().Taking != nil {
+		return
+	}
+	if err := s.guest.Ledger().Promoted(); err != nil { // a promoted replica whose start has failed
+		s.guest.Log.Error("cannot store the disk ledger", "error", err)
+	}
+}
+
+// storePromotion stores the ledger of a guest that has arrived here and has no replication to do it.
+func (s *Side) storePromotion() {
+	if err := s.guest.Ledger().SavePromotion(); err != nil {
+		s.guest.Log.Error("cannot store the disk ledger", "error", err)
+	}
+}
 
 func (s *Side) endRun(clean bool) {
 	if err := s.guest.Ledger().EndRun(clean); err != nil {

@@ -125,6 +125,7 @@ func (s *Side) Keep(ctx context.Context, m *state.Machine) {
 			}
 		})
 		if level == vm.ProtectNone {
+			s.storePromotion()
 			s.settleUnprotected(same, m)
 		} else {
 			s.protectWhile(same, m)

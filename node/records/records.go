@@ -130,6 +130,8 @@ type Retained struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Resynced bool   `msgpack:"resynced"` // all blocks that had diverged are kept
 	Diverged int64  `msgpack:"diverged"` // their bytes
+	// BootID is the boot in which later blocks are kept without a sync.
+	BootID string `msgpack:"boot_id,omitempty"`
 }
 
 // DiskSize is the size of a disk in bytes.

@@ -107,7 +107,7 @@ func (s *Side) retention(place records.Place) *checkpoint.Retention {
 		Log:   func(name string) string { return s.divergedLog(place, name) },
 		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
 		Resynced: func(bytes int64) error {
-			r.Resynced, r.Diverged = true, bytes
+			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.BootID()
 			return s.guest.WritePlace(func(p *records.Place) {
 				if p.Retained != nil {
 					p.Retained = new(r)
@@ -122,6 +122,22 @@ func (s *Side) retention(place records.Place) *checkpoint.Retention {
 		},
 	}
 }
+
+// checkRetention ends the retention if a reboot may have lost the tail of its logs.
+func (s *Side) checkRetention(place records.Place, held *checkpoint.Replica) error {
+	if place.Retained == nil || !isFromEarlierBoot(*place.Retained) {
+		return nil
+	}
+	if !held.Content().Whole {
+		held.StopRetaining()
+		return s.endRetention("this host lost power while the replica was written to")
+	}
+	r := *place.Retained
+	r.BootID = vm.BootID()
+	return s.guest.WritePlace(func(p *records.Place) { p.Retained = &r })
+}
+
+func isFromEarlierBoot(r records.Retained) bool { return r.Resynced && r.BootID != vm.BootID() }
 
 // endRetention records that the kept blocks no longer follow the replica.
 func (s *Side) endRetention(why string) error {
@@ -159,8 +175,18 @@ func (s *Side) spareDiverged(name string) error {
 	}
 	image := strings.TrimSuffix(log, divergedSuffix) + "." + vm.FormatRaw
 	_, ofUser := place.UserFile(name)
-	if disk.Missing(image) && (!s.isPrecious(place.Retained.Epoch) || ofUser || disk.Rename(s.replicaImage(name), image) != nil) {
-		return s.endRetention("the replica of disk " + name + " was removed")
+	if disk.Missing(image) {
+		removed := "the replica of disk " + name + " was removed"
+		if !s.isPrecious(place.Retained.Epoch) || ofUser {
+			return s.endRetention(removed)
+		}
+		switch err := disk.Rename(s.replicaImage(name), image); {
+		case err != nil && place.Retained.Resynced:
+			return s.endRetention(removed)
+		case err != nil: // only the image has the blocks that the resync has not reached
+			return fmt.Errorf("%w; export it with `vmctl vm kept %s --export %d --to DIR` on this node, then remove it with --rm", err, s.guest.Name(), place.Retained.Epoch)
+		}
+		delete(s.opened, s.replicaDisk(name))
 	}
 	file, err := os.OpenFile(image, os.O_RDWR, 0)
 	if err != nil {
@@ -198,25 +224,31 @@ func (s *Side) ExportKept(ctx context.Context, k records.Kept, dir string, progr
 	if err != nil {
 		return nil, false, err
 	}
+	exact = true
 	for _, entry := range entries {
 		name, ok := strings.CutSuffix(entry.Name(), divergedSuffix)
 		if !ok {
 			continue
 		}
 		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, k.Epoch, vm.FormatRaw))
-		if err := s.exportDisk(ctx, filepath.Join(k.Path, entry.Name()), s.baseOf(k, name), path, progress); err != nil {
+		base := s.baseOf(k, name)
+		exact = exact && base != ""
+		if err := s.exportDisk(ctx, filepath.Join(k.Path, entry.Name()), base, path, progress); err != nil {
 			return files, false, fmt.Errorf("export disk %s to %s: %w", name, path, err)
 		}
 		files = append(files, path)
 	}
 	retained := s.guest.Now().Place.Retained
-	return files, retained != nil && retained.Epoch == k.Epoch, nil
+	return files, exact && retained != nil && retained.Epoch == k.Epoch && !isFromEarlierBoot(*retained), nil
 }
 
 // baseOf returns the raw image that has the blocks which did not diverge, or "".
 func (s *Side) baseOf(k records.Kept, name string) string {
 	if spared := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.Missing(spared) {
 		return spared
+	}
+	if image := s.replicaImage(name); hasDisk(s.guest.Now().Place.Disks, name) && !disk.Missing(image) {
+		return image
 	}
 	for _, d := range s.guest.Spec().Disks {
 		if file := s.guest.Disk(d); d.Name == name && file.Format == vm.FormatRaw && !disk.Missing(file.Path) {

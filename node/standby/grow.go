@@ -45,6 +45,10 @@ func (s *Side) grow(ctx context.Context, place records.Place, request records.Op
 		return nil, err
 	}
 	replica, err := s.openLocked(ctx)
+	if err == nil && request.Grow { // no stream may follow, and closing seals the images again
+		s.closeLocked()
+		replica, err = s.openLocked(ctx)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -201,11 +201,7 @@ func (s *Side) openLocked(ctx context.Context) (*checkpoint.Replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r := place.Retained; r != nil && r.Resynced && place.BootID != vm.BootID() && !held.Content().Whole {
-		held.StopRetaining()
-		err = s.endRetention("this host lost power while the replica was written to")
-	}
-	if err := errors.Join(err, s.sayLeft(place, held), s.noteImages(place)); err != nil {
+	if err := errors.Join(s.checkRetention(place, held), s.sayLeft(place, held), s.noteImages(place)); err != nil {
 		return nil, errors.Join(err, held.Close())
 	}
 	s.guest.Change(func(s *state.State) { s.Replica = held })

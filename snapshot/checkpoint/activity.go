@@ -40,6 +40,10 @@ const (
 	coolEvery    = time.Minute
 	coolTimeout  = 30 * time.Second
 	rearmBackoff = 10 * time.Second
+	// coolRest is how many times as long as a cooling took the next one waits.
+	coolRest = 4
+	// filterCluster is the filter's granularity. QEMU before 9.0 may abort if a part of a cluster is unlocked.
+	filterCluster = 64 << 10
 )
 
 // activityLogger keeps the activity log and QEMU's dirty bitmaps in step with the ledger.
@@ -53,9 +57,10 @@ type activityLogger struct {
 	stop    func()                             // ends run; nil: it does not run
 
 	// run owns these while it runs.
-	sentinel io.Closer
-	unlocks  []*nbd.Client
-	rotated  time.Time
+	sentinel  io.Closer
+	unlocks   []*nbd.Client
+	rotated   time.Time
+	untracked bool // a disk has no dirty bitmap yet
 }
 
 // newActivityLogger removes the log of an earlier agent, because the filter that it left is
@@ -161,6 +166,7 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 	a.reason.Store(nil)
 	ticker := time.NewTicker(activityTick)
 	defer ticker.Stop()
+	var rested time.Time
 	for {
 		select {
 		case <-ctx.Done():
@@ -171,7 +177,11 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 		if err := errors.Join(log.Err(), a.unlock(ctx, log)); err != nil {
 			return err
 		}
-		hot, idle := log.Hot(time.Now().Add(-coolAfter))
+		now := time.Now()
+		if now.Before(rested) {
+			continue
+		}
+		hot, idle := log.Hot(now.Add(-coolAfter))
 		age := time.Since(a.rotated)
 		if hot <= a.HotSet()/8*7 && (idle == 0 || age < coolEvery) {
 			if age > coolAfter && a.wrote.Load() {
@@ -179,6 +189,7 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 			}
 		} else if err = a.cool(ctx, log); err == nil {
 			a.p.replicator.Renew()
+			rested = time.Now().Add(coolRest * time.Since(now))
 		}
 		if err != nil {
 			return err
@@ -212,7 +223,7 @@ func (a *activityLogger) unlock(ctx context.Context, log *ledger.ActivityLog) er
 		return nil
 	}
 	for i, extents := range log.Unlockable() {
-		for s := range extents.Spans(a.unlocks[i].Size()) {
+		for s := range extents.Spans(a.unlocks[i].Size() &^ (filterCluster - 1)) {
 			if err := a.unlocks[i].Trim(s.Start, s.End-s.Start); err != nil {
 				return err
 			}
@@ -254,19 +265,26 @@ func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) 
 
 // rotate moves what QEMU's dirty bitmaps have into the stored ledger, and starts new bitmaps.
 // With a log it also installs new filters and completes the cooling.
-func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) error {
+func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, coolTimeout)
 	defer cancel()
 	a.rotated = time.Now()
 	a.wrote.Store(false)
 	var exports []string
 	var bitmap string
-	err := a.p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
+	mayLack := false // a disk's first bitmap lacks earlier writes, which only an intact mirror has reported
+	defer func() {
+		if mayLack {
+			err = errors.Join(err, a.Ledger.Invalidate("a mirror failed before QEMU had a dirty bitmap"))
+		}
+	}()
+	err = a.p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
 		if log != nil {
 			if exports, err = a.Tracking.InstallFilters(ctx); err != nil {
 				return err
 			}
 		}
+		mayLack = a.untracked
 		bitmap, err = a.Tracking.Rotate(ctx)
 		return err
 	})
@@ -285,6 +303,7 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) er
 	if err := a.p.config.Mirror.Check(ctx); err != nil {
 		return err
 	}
+	a.untracked, mayLack = false, false
 	if a.p.replicator.Record(); log == nil {
 		err = a.Ledger.Save()
 	} else if err = a.unlock(ctx, log); err == nil {

@@ -95,7 +95,7 @@ func (p *Protector) remirror(ctx context.Context, kept bool) error {
 	} else if err := p.replicator.Remirror(written); err != nil {
 		return err
 	}
-	if len(written) < len(p.config.Disks) { // stored before the disk gets a bitmap and looks tracked
+	if p.activity.untracked = len(written) < len(p.config.Disks); p.activity.untracked { // stored before the disk gets a bitmap and looks tracked
 		if err := p.activity.Ledger.Save(); err != nil {
 			return err
 		}

@@ -342,6 +342,11 @@ func (l *Ledger) Promoted() error {
 	})
 }
 
+// SavePromotion stores the ledger if the stored one still describes a replica. That flushes the images.
+func (l *Ledger) SavePromotion() error {
+	return l.update(func() bool { return l.promoted && l.State == running })
+}
+
 // Flush makes the images durable.
 func (l *Ledger) Flush() error {
 	l.mu.Lock()

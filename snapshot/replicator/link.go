@@ -97,6 +97,12 @@ type Peer struct {
 // stream is attached; it returns why, never nil. It closes the stream. Attach
 // only when every disk's mirror job runs: the compare starts at once.
 func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error {
+	if r.opts.Ledger != nil { // else install may flush the images while it blocks the guest's writes
+		if err := r.opts.Ledger.SavePromotion(); err != nil {
+			stream.Close()
+			return err
+		}
+	}
 	l, err := r.install(ctx, stream, peer)
 	if err != nil {
 		stream.Close()

@@ -225,6 +225,10 @@ func (r *Replicator) open() error {
 func (r *Replicator) know(peer Peer) (match ledger.Match, err error) {
 	same := len(peer.Replica) > 0 && bytes.Equal(peer.Replica, r.replica)
 	if r.opts.Ledger != nil {
+		r.opts.Ledger.Record(r.outOfSync())
+		if _, err := r.add(r.bind()); err != nil { // the ledger may have forgotten a disk
+			return match, err
+		}
 		if match, err = r.opts.Ledger.Match(peer.Ledger, same); err != nil {
 			return match, err
 		}

@@ -110,7 +110,7 @@ func (r *Replicator) connected(disk int) func() {
 	return func() {
 		r.log.Info("mirror connected", "disk", r.opts.Disks[disk].Name)
 		r.mu.Lock()
-		expected := r.expected[disk]
+		expected := r.expected[disk] || r.opts.Ledger != nil && !r.mirrored && !r.loaded // the bitmaps cover that time
 		r.expected[disk] = false
 		r.mu.Unlock()
 		if expected {

@@ -39,6 +39,15 @@ func (t *Tracking) InstallFilters(ctx context.Context) (exports []string, err er
 		return nil, err
 	}
 	suffix := rand.Text()[:8]
+	inserted := false
+	defer func() {
+		for _, d := range t.Disks {
+			if !inserted { // else every retry leaks two nodes; QEMU refuses those that are missing or in use
+				_ = d.do(ctx, "blockdev-del", object{"node-name": d.intentPrefix() + suffix})
+				_ = d.do(ctx, "blockdev-del", object{"node-name": d.logPrefix() + suffix})
+			}
+		}
+	}()
 	var options []object
 	for _, d := range t.Disks {
 		if there[First(d.Number).Low].Name == "" {
@@ -52,6 +61,7 @@ func (t *Tracking) InstallFilters(ctx context.Context) (exports []string, err er
 	if err := t.Monitor.Execute(ctx, "blockdev-reopen", object{"options": options}, nil); err != nil {
 		return nil, fmt.Errorf("insert the activity log filters: %w", err)
 	}
+	inserted = true
 	for _, d := range t.Disks {
 		if err := errors.Join(d.removeFilters(ctx, there), t.addUnlock(ctx, d, suffix)); err != nil {
 			return nil, fmt.Errorf("replace the activity log filter of disk %s: %w", d.Name, err)

@@ -67,7 +67,7 @@ func (m *Mirror) startDisk(ctx context.Context, i int, name string, disk Nodes) 
 	target := object{
 		"driver": "nbd", "node-name": targetNode(i), "export": name, "reconnect-delay": ReconnectDelay,
 		// Zeroes take no space in the replica either. A QEMU whose mirror passes a
-		// discard on (7.2's filter node drops it before it reaches any disk) must
+		// discard on (up to 10.0 its filter node drops it before any disk) must
 		// not lose it here: the disks would differ.
 		"discard": "unmap", "detect-zeroes": "unmap",
 		"server": object{"type": "unix", "path": m.Target},
