@@ -19,7 +19,7 @@ func TestVerifiedText(t *testing.T) {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}
-	if got := verifyProgress(api.Verification{VM: "web", State: api.VerifyComparing, ComparedBytes: 1, TotalBytes: 2048}); got != "web: 1 B of 2.0 KiB compared" {
+	if got := verifyProgress(api.Verification{VM: "web", State: api.VerifyComparing, ComparedBytes: 1, TotalBytes: 2048}); got != "web: 1 B of 2.0 KiB compared, 0 %" {
 		t.Error(got)
 	}
 	if got := verifiedLine(nil); got != "never" {

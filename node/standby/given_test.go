@@ -3,6 +3,7 @@ package standby
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -82,8 +83,10 @@ func TestGivenDisksBecomeTheReplica(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if had(t, kept) != c.keeps || had(t, s.guest.Layout.Disks()) == c.keeps {
-				t.Errorf("kept: %t, in the replica: %t", had(t, kept), had(t, s.guest.Layout.Disks()))
+			inPlace := s.divergedLog(s.place(), "d1") != ""
+			isKept := had(t, kept) || inPlace && bytes.Contains(s.exported(t, "d1"), []byte{7})
+			if isKept != c.keeps || had(t, s.guest.Layout.Disks()) != (inPlace || !c.keeps) {
+				t.Errorf("kept: %t, in place: %t, in the replica: %t", isKept, inPlace, had(t, s.guest.Layout.Disks()))
 			}
 			if content := replica.Content(); content.Whole == c.keeps || content.Held || content.Whole && !content.Time.Equal(gaveAway) {
 				t.Errorf("its content is %+v", content)
@@ -93,6 +96,21 @@ func TestGivenDisksBecomeTheReplica(t *testing.T) {
 			}
 		})
 	}
+}
+
+// exported returns the old content of a disk that is kept as blocks.
+func (s *side) exported(t *testing.T, name string) []byte {
+	t.Helper()
+	epoch, dir := s.place().Retained.Epoch, t.TempDir()
+	_, exact, err := s.ExportKept(t.Context(), records.Kept{Epoch: epoch, Path: s.keptDir(epoch)}, dir, func(_, _ int64) {})
+	if err != nil || !exact {
+		t.Fatalf("the export is exact: %v: %v", exact, err)
+	}
+	content, err := os.ReadFile(filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.raw", s.guest.Name(), name, epoch)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return content
 }
 
 // link puts a link where the second disk was.

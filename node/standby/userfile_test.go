@@ -58,7 +58,11 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 			if s.replicaDisk("d1") != path {
 				t.Errorf("the replica is in %s", s.replicaDisk("d1"))
 			}
-			wantContent(t, filepath.Join(s.guest.Layout.State, keptPrefix+"3", "d1.moved.raw"), content)
+			if steps > 0 { // those steps set the file aside, as for one that cannot be reused
+				wantContent(t, filepath.Join(s.guest.Layout.State, keptPrefix+"3", "d1.moved.raw"), content)
+			} else if !bytes.Equal(s.exported(t, "d1"), content) {
+				t.Error("the export lacks the content of the user's file")
+			}
 			s.Close()
 			if err := s.RemoveOutside(); err != nil {
 				t.Fatal(err)

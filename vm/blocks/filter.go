@@ -22,7 +22,7 @@ import (
 
 // IntentDelay is how many seconds a write to a locked range waits for an agent that is away.
 // Then the filter lets all writes pass. The guard has removed the log before that.
-const IntentDelay = 5
+const IntentDelay = 4
 
 // ErrNoFilter means that this QEMU process can never have the filter.
 var ErrNoFilter = errors.New("QEMU lacks the copy-before-write filter")

@@ -24,7 +24,7 @@ type Mirror struct {
 // ReconnectDelay is how many seconds QEMU holds mirror writes back for an agent
 // that is away. It is longer than the longest lease: the guard freezes the guest before
 // QEMU gives up and lets it write unreplicated. With IntentDelay a write waits 40 s at most.
-const ReconnectDelay = 35
+const ReconnectDelay = 36
 
 // cancelBound bounds the end of a mirror job; a job that hangs on its target is
 // forced.

@@ -26,7 +26,7 @@ func TestTracker(t *testing.T) {
 		{"disk error passed to the guest", []event{{"BLOCK_IO_ERROR", `{"action":"report"}`}, {"STOP", ""}}, nil, StatePaused},
 		{"reboot", []event{{"RESET", `{"guest":true,"reason":"guest-reset"}`}}, []EventKind{EventReset}, StateRunning},
 		{"reset of QEMU's own", []event{{"RESET", `{"guest":false,"reason":"none"}`}}, nil, StateRunning},
-		{"off", []event{{"POWERDOWN", ""}, {"SHUTDOWN", `{"guest":true,"reason":"guest-shutdown"}`}, {"STOP", ""}}, []EventKind{EventShutdown}, StatePaused},
+		{"off", []event{{"POWERDOWN", ""}, {"SHUTDOWN", `{"guest":true,"reason":"guest-shutdown"}`}, {"STOP", ""}}, []EventKind{EventShutdown}, StateShutdown},
 		{"quit", []event{{"SHUTDOWN", `{"guest":false,"reason":"host-qmp-quit"}`}}, nil, StateRunning},
 		{"sleep", []event{{"SUSPEND", ""}}, nil, StateSuspended},
 		{"nonsense", []event{{"SHUTDOWN", `[1]`}, {"RESET", `{"guest":7}`}, {"FOO", `{`}}, nil, StateRunning},

@@ -1,0 +1,64 @@
+package guard
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// pipeListener accepts the connections that a test sends to it.
+type pipeListener struct {
+	net.Listener
+	conns chan net.Conn
+	ctx   context.Context
+}
+
+func (l pipeListener) Accept() (net.Conn, error) {
+	select {
+	case conn := <-l.conns:
+		return conn, nil
+	case <-l.ctx.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+func (pipeListener) Close() error { return nil }
+
+func TestSentinel(t *testing.T) {
+	for name, test := range map[string]struct {
+		then  func(agent net.Conn, endQEMU func())
+		stays bool
+	}{
+		"the agent stays":      {func(net.Conn, func()) {}, true},
+		"the agent ends":       {func(agent net.Conn, _ func()) { agent.Close() }, false},
+		"QEMU ends":            {func(_ net.Conn, endQEMU func()) { endQEMU() }, true},
+		"QEMU ends soon after": {func(agent net.Conn, endQEMU func()) { agent.Close(); time.Sleep(SentinelDelay / 2); endQEMU() }, true},
+		"QEMU ends much later": {func(agent net.Conn, endQEMU func()) { agent.Close(); time.Sleep(2 * SentinelDelay); endQEMU() }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx, endQEMU := context.WithCancel(t.Context())
+				defer endQEMU()
+				file, listener := filepath.Join(t.TempDir(), "log"), pipeListener{conns: make(chan net.Conn), ctx: ctx}
+				go (&sentinel{file, listener}).run(ctx, slog.New(slog.DiscardHandler))
+				agent, guard := net.Pipe()
+				listener.conns <- guard
+				_, err := agent.Read(make([]byte, 1))
+				if err := errors.Join(err, os.WriteFile(file, nil, 0o600)); err != nil {
+					t.Fatal(err)
+				}
+				test.then(agent, endQEMU)
+				time.Sleep(time.Minute)
+				if _, err := os.Stat(file); (err == nil) != test.stays {
+					t.Errorf("the file should stay: %v; stat: %v", test.stays, err)
+				}
+			})
+		})
+	}
+}
