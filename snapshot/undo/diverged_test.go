@@ -58,7 +58,7 @@ func TestRetainedBlocksGiveTheOldDisk(t *testing.T) {
 			off := random.Int64N(retainedSize - 1)
 			length := 1 + random.Int64N(min(retainedSize-off, 40000))
 			if random.IntN(4) == 0 {
-				must(t, d.Discard(off, length, true))
+				must(t, d.Zero(off, length))
 			} else {
 				_, err := d.WriteAt(bytes.Repeat([]byte{byte(step)}, int(length)), off)
 				must(t, err)

@@ -164,7 +164,9 @@ func TestSnapshotsReadWhatChanged(t *testing.T) {
 			defer u.do(owner, "vm", "unpause", u.guest)
 			exported := filepath.Join(s.dir, name+".raw")
 			u.do(owner, "snapshot", "create", u.guest, name+"-paused")
-			u.do(owner, "export", u.guest, exported, "--snapshot", name+"-paused")
+			u.do(owner, "export", u.guest, exported+".qcow2", "--snapshot", name+"-paused")
+			defer os.Remove(exported + ".qcow2")
+			u.tool("qemu-img", "convert", "-O", "raw", exported+".qcow2", exported)
 			defer os.Remove(exported)
 			if u.hash(exported) != u.hash(u.image(owner)) {
 				return "the snapshot differs from the disk"
@@ -280,7 +282,7 @@ func TestRandomCrashes(t *testing.T) {
 			time.Sleep(2 * time.Second) // the owner notices the fault
 			owner, peer = u.roles()
 			said := u.lastEvent(owner, "replica-synced")
-			t.Logf("fault %d: %s: %s", injected, strings.Join(names, ", then "), said)
+			s.t.Logf("fault %d: %s: %s", injected, strings.Join(names, ", then "), said)
 			sum, wrong := u.equal(owner, peer)
 			switch repaired := u.lastEvent(s.A, "replica-repaired") + u.lastEvent(s.B, "replica-repaired"); {
 			case wrong != "":
@@ -294,7 +296,7 @@ func TestRandomCrashes(t *testing.T) {
 				partial++
 			}
 		}
-		t.Logf("%d of %d resyncs were partial", partial, checks)
+		s.t.Logf("%d of %d resyncs were partial", partial, checks)
 		if partial*2 < checks {
 			return fmt.Sprintf("only %d of %d resyncs were partial", partial, checks)
 		}

@@ -72,7 +72,12 @@ func Evict(path string) error {
 }
 
 // Reads maps each process of a lab to the bytes that it has read from files and sockets.
-type Reads map[int]int64
+type Reads map[int]processReads
+
+type processReads struct {
+	parent int
+	bytes  int64
+}
 
 // Reads returns the counters of the processes that run now.
 func (l *Lab) Reads(ctx context.Context) (Reads, error) {
@@ -85,17 +90,30 @@ func (l *Lab) Reads(ctx context.Context) (Reads, error) {
 		for _, p := range processes {
 			text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", p.PID))
 			if fields := strings.Fields(string(text)); err == nil && len(fields) > 1 { // else it has ended
-				reads[p.PID], _ = strconv.ParseInt(fields[1], 10, 64)
+				var r processReads
+				r.bytes, _ = strconv.ParseInt(fields[1], 10, 64)
+				r.parent, _ = Parent(p.PID)
+				reads[p.PID] = r
 			}
 		}
 	}
 	return reads, nil
 }
 
-// Since returns the bytes that were read after an earlier reading, by processes that still run.
+// Since returns the bytes that were read after an earlier reading, by processes that still run
+// and their children.
 func (r Reads) Since(before Reads) (sum int64) {
-	for pid, bytes := range r {
-		sum += max(0, bytes-before[pid])
+	for _, now := range r {
+		sum += now.bytes
+	}
+	for pid, was := range before {
+		// The kernel adds the counter of a process that has ended to that of its parent.
+		for heir := pid; heir != 0; heir = before[heir].parent {
+			if _, runs := r[heir]; runs {
+				sum -= was.bytes
+				break
+			}
+		}
 	}
 	return sum
 }
