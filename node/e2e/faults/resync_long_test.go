@@ -243,9 +243,12 @@ func TestResyncFallsBack(t *testing.T) {
 
 // TestRandomCrashes cuts power and kills processes at random moments under a guest that writes
 // all over its disk, with a hot set that cools all the time. Every second round has a second
-// fault, during the resync or before it.
+// fault, during the resync or before it. Host b has the newer QEMU.
 func TestRandomCrashes(t *testing.T) {
-	provoke(t, today, formedWithLongLeases, []fault{{what: "the copies are equal", try: func(s *site) string {
+	if os.Getenv("VMCTL_NEWER_QEMU") == "" {
+		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
+	}
+	provoke(t, today, func(s *site) { formedWithLongLeases(s); s.newer(s.B) }, []fault{{what: "the copies are equal", try: func(s *site) string {
 		u := withData(s, "db", dataBytes/2, "--hot-set", "64M", "--resync-rate", "40M")
 		random := rand.New(rand.NewPCG(*crashSeed, 28))
 		wait := func(limit time.Duration) { time.Sleep(time.Duration(random.Int64N(int64(limit)))) }
