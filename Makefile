@@ -64,9 +64,9 @@ LEASED := ./node ./node/guest ./node/lease ./vm/guard/...
 # Packages whose tests run the built binary; the race detector would see nothing of it.
 E2E := ./node/e2e/... ./packaging/testguest
 # Packages that replay a crash or a power cut at each change of a file.
-CRASHES := ./snapshot/checkpoint ./snapshot/replica ./snapshot/replicator ./store
+CRASHES := ./snapshot/checkpoint ./snapshot/ledger ./snapshot/replica ./snapshot/replicator ./store
 # Packages with tests that the race detector makes too slow for the gate.
-HEAVY := ./snapshot/repository ./snapshot/undo ./vm/text
+HEAVY := ./snapshot/ledger ./snapshot/repository ./snapshot/undo ./vm/text
 # $(call without,PACKAGES,EXCLUDED)
 without = $$(go list $(1) | grep -vxF "$$(go list $(2))")
 # $(call tagged,PACKAGES) are those that have a file with the build tag "long".

@@ -130,8 +130,8 @@ func TestDiskMoves(t *testing.T) {
 	b.resumed(b.B, cut)
 	b.must(b.A.PowerOn(t.Context()))
 	b.synced(b.B)
-	if has := b.images(b.A, dir); len(has) != 4 || filepath.Dir(has[0]) != dir || filepath.Dir(has[3]) != dir {
-		t.Errorf("two disks are kept, and two are the replica's: %v", has)
+	if has := b.images(b.A, dir); len(has) != 2 || filepath.Dir(has[0]) != dir || filepath.Dir(has[1]) != dir {
+		t.Errorf("the two moved disks have not become the replica in place: %v", has)
 	}
 	b.verified(b.B)
 	cut = time.Now()

@@ -1,10 +1,10 @@
-//go:build long
+//go:build long && !race
 
 package ledger
 
 import "testing"
 
-const crashSeeds = 20
+func init() { crashSeeds = 20 }
 
 func TestMutantsAreCaught(t *testing.T) {
 mutants:

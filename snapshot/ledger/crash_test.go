@@ -1,3 +1,5 @@
+//go:build !race
+
 package ledger
 
 import (
@@ -417,6 +419,9 @@ func everyCut(t *testing.T, m mutant, seed uint64) (links, partial int, wrong er
 		}
 	}
 }
+
+// crashSeeds is larger with the build tag "long".
+var crashSeeds = 1
 
 func TestPowerCutAtEveryStep(t *testing.T) {
 	var links, partial int

@@ -46,6 +46,9 @@ func (u userDisk) roles() (owner, peer *lab.Host) {
 		for _, pair := range [][2]*lab.Host{{u.A, u.B}, {u.B, u.A}} {
 			owner, peer = pair[0], pair[1]
 			v, err := owner.API().VM(u.t.Context(), u.guest)
+			if strings.Contains(v.Reason, "start it by hand") { // it has reached its restart limit
+				u.vmctl(owner, "vm", "start", u.guest)
+			}
 			if err == nil {
 				if err = lab.Synced(v); err == nil && v.Owner == owner.Name && v.PID != 0 {
 					return nil

@@ -1,5 +1,0 @@
-//go:build !long
-
-package ledger
-
-const crashSeeds = 1
