@@ -5,6 +5,8 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -76,12 +78,13 @@ func TestPromotedAfterAHandover(t *testing.T) {
 	b.must(err)
 	b.afterwards("vm", "set", lab.GuestName, "--resync-rate", "1G")
 	began := time.Now()
-	for _, maintenance := range []string{"on", "off"} {
-		_, err = b.A.CLI(t.Context(), "node", "maintenance", maintenance)
-		b.must(err)
-	}
+	b.must(b.A.Vmctl(t.Context(), "vm", "stop", lab.GuestName))
+	b.must(b.A.Vmctl(t.Context(), "migrate", lab.GuestName))
 	given := time.Now()
-	_, err = b.recorder.WaitOn(t.Context(), b.B.Name, began, time.Minute)
+	// A new ctime breaks the seal, so the resync compares all data and lasts long enough.
+	b.must(os.Chmod(filepath.Join(b.B.StateDir(), "guests", b.vm.UUID, "disks", "disk0.raw"), 0o600))
+	b.must(b.B.Vmctl(t.Context(), "vm", "start", lab.GuestName))
+	_, err = b.recorder.WaitOn(t.Context(), b.B.Name, given, time.Minute)
 	b.must(err)
 	v, err := b.B.WaitState(t.Context(), 30*time.Second, func(v api.VM) error {
 		r := v.Replica
