@@ -3,6 +3,7 @@
 package faults
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -12,7 +13,7 @@ import (
 // TestReplicaConvergesLong is TestReplicaConverges with more seeds and steps.
 func TestReplicaConvergesLong(t *testing.T) {
 	for seed := uint64(2); seed <= 9; seed++ {
-		convergeAtRandom(t, seed, 60)
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { convergeAtRandom(t, seed, 60) }) // each lab ends with its subtest
 	}
 }
 
