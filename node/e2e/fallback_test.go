@@ -78,12 +78,15 @@ func TestPromotedAfterAHandover(t *testing.T) {
 	b.must(err)
 	b.afterwards("vm", "set", lab.GuestName, "--resync-rate", "1G")
 	began := time.Now()
-	b.must(b.A.Vmctl(t.Context(), "vm", "stop", lab.GuestName))
-	b.must(b.A.Vmctl(t.Context(), "migrate", lab.GuestName))
+	_, err = b.A.CLI(t.Context(), "vm", "stop", lab.GuestName)
+	b.must(err)
+	_, err = b.A.CLI(t.Context(), "migrate", lab.GuestName)
+	b.must(err)
 	given := time.Now()
 	// A new ctime breaks the seal, so the resync compares all data and lasts long enough.
 	b.must(os.Chmod(filepath.Join(b.B.StateDir(), "guests", b.vm.UUID, "disks", "disk0.raw"), 0o600))
-	b.must(b.B.Vmctl(t.Context(), "vm", "start", lab.GuestName))
+	_, err = b.B.CLI(t.Context(), "vm", "start", lab.GuestName)
+	b.must(err)
 	_, err = b.recorder.WaitOn(t.Context(), b.B.Name, given, time.Minute)
 	b.must(err)
 	v, err := b.B.WaitState(t.Context(), 30*time.Second, func(v api.VM) error {

@@ -42,6 +42,17 @@ func (s *Side) reusable(place records.Place, request records.OpenRequest) (disks
 	return disks
 }
 
+// distrustUserFiles has everything compared if a reused disk is a path= file. Its user may have
+// changed it from another system while this host was down, and no seal shows that.
+func (s *Side) distrustUserFiles(place records.Place, reused []records.DiskSize) error {
+	for _, d := range reused {
+		if _, ofUser := place.UserFile(d.Name); ofUser {
+			return s.guest.Ledger().Invalidate(fmt.Sprintf("disk %s is a path= file that was not sealed when the guest left", d.Name))
+		}
+	}
+	return nil
+}
+
 // keepInPlace moves all files but the reused disks into the kept directory, and creates an empty
 // log for each reused disk there. It can be repeated.
 func (s *Side) keepInPlace(kept string, reused []records.DiskSize) error {

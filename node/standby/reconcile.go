@@ -93,6 +93,9 @@ func (s *Side) rebuild(ctx context.Context, request records.OpenRequest) (*check
 			retained = &records.Retained{Epoch: place.Epoch}
 		}
 	}
+	if err := s.distrustUserFiles(place, reused); err != nil {
+		return nil, err
+	}
 	files, err := s.replicaUserFiles(place, request, reused)
 	if err != nil {
 		return nil, err

@@ -33,27 +33,32 @@ type event struct {
 	inject func(context.Context, *pair) error
 }
 
+func vmctl(ctx context.Context, h *lab.Host, args ...string) error {
+	_, err := h.CLI(ctx, args...)
+	return err
+}
+
 func command(args ...string) func(context.Context, *pair) error {
-	return func(ctx context.Context, p *pair) error { return p.owner.Vmctl(ctx, args...) }
+	return func(ctx context.Context, p *pair) error { return vmctl(ctx, p.owner, args...) }
 }
 
 // events has the unclean ones last, because a verification follows each of them.
 var events = []event{
 	{"stop and start", func(ctx context.Context, p *pair) error {
-		return errors.Join(p.stop(ctx), p.owner.Vmctl(ctx, "vm", "start", guest))
+		return errors.Join(p.stop(ctx), vmctl(ctx, p.owner, "vm", "start", guest))
 	}},
 	{"live migration", command("migrate", guest)},
 	{"clean reboot of the peer", func(ctx context.Context, p *pair) error { return reboot(ctx, p.peer) }},
 	{"clean reboot of the owner", func(ctx context.Context, p *pair) error {
 		return errors.Join(p.stop(ctx), reboot(ctx, p.owner), lab.Eventually(ctx, time.Minute, func() error {
-			return p.owner.Vmctl(ctx, "vm", "start", guest)
+			return vmctl(ctx, p.owner, "vm", "start", guest)
 		}))
 	}},
 	{"restart of the owner's agent, as in an upgrade", func(ctx context.Context, p *pair) error {
 		return errors.Join(terminate(p.owner), p.owner.StartAgent(ctx))
 	}},
-	{"a disk is grown", command("vm", "disk", "resize", guest, "disk0", "+100G")},
-	{"a disk is added", command("vm", "disk", "add", guest, "100G,name=data")},
+	{"a disk is grown", command("vm", "disk", "resize", guest, "disk0", "+10G")},
+	{"a disk is added", command("vm", "disk", "add", guest, "10G,name=data")},
 	{"power cut of the peer", func(ctx context.Context, p *pair) error {
 		return errors.Join(p.peer.PowerCut(ctx), p.peer.PowerOn(ctx))
 	}},
@@ -88,7 +93,7 @@ func reboot(ctx context.Context, h *lab.Host) error {
 }
 
 func (p *pair) stop(ctx context.Context) error {
-	return p.owner.Vmctl(ctx, "vm", "stop", guest, "--timeout", "1s")
+	return vmctl(ctx, p.owner, "vm", "stop", guest, "--timeout", "1s")
 }
 
 func (p *pair) create(ctx context.Context, size int64) error {
@@ -99,10 +104,10 @@ func (p *pair) create(ctx context.Context, size int64) error {
 	if err := lab.DataDisk(image, size, written); err != nil {
 		return err
 	}
-	if err := p.A.Vmctl(ctx, "vm", "create", guest, "--memory", "32M", "--disk", "image="+image, "--protection", "restart", "--force"); err != nil {
+	if err := vmctl(ctx, p.A, "vm", "create", guest, "--memory", "32M", "--disk", "image="+image, "--protection", "restart", "--force"); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(image), p.A.Vmctl(ctx, "vm", "start", guest), p.await(ctx, lab.Synced))
+	return errors.Join(os.Remove(image), vmctl(ctx, p.A, "vm", "start", guest), p.await(ctx, lab.Synced))
 }
 
 // await waits until the host that runs the guest shows it in some state.
