@@ -15,6 +15,12 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
+// breakSeal gives the stopped guest's image a new ctime, so that the next resync compares all data.
+func (b *bench) breakSeal(h *lab.Host) {
+	b.t.Helper()
+	b.must(os.Chmod(filepath.Join(h.StateDir(), "guests", b.vm.UUID, "disks", "disk0.raw"), 0o600))
+}
+
 // TestPromotedInAResync cuts the owner's power in the middle of a resync: nobody
 // takes the guest over by itself, and an operator who orders it gets the disks as
 // they were before the resync, not those that it had half made.
@@ -26,8 +32,9 @@ func TestPromotedInAResync(t *testing.T) {
 	b.must(b.Cut(t.Context(), b.A, b.B))
 	lost := time.Now()
 	b.writesAlone(0)
-	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName) // after that all of its disk is compared: a minute
+	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
+	b.breakSeal(b.A)
 	_, err = b.A.CLI(t.Context(), "vm", "start", lab.GuestName)
 	b.must(err)
 	b.must(b.Heal(t.Context()))
@@ -83,8 +90,7 @@ func TestPromotedAfterAHandover(t *testing.T) {
 	_, err = b.A.CLI(t.Context(), "migrate", lab.GuestName)
 	b.must(err)
 	given := time.Now()
-	// A new ctime breaks the seal, so the resync compares all data and lasts long enough.
-	b.must(os.Chmod(filepath.Join(b.B.StateDir(), "guests", b.vm.UUID, "disks", "disk0.raw"), 0o600))
+	b.breakSeal(b.B)
 	_, err = b.B.CLI(t.Context(), "vm", "start", lab.GuestName)
 	b.must(err)
 	_, err = b.recorder.WaitOn(t.Context(), b.B.Name, given, time.Minute)
