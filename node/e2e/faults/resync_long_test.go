@@ -4,6 +4,7 @@ package faults
 
 import (
 	"crypto/sha256"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -45,10 +46,8 @@ func (u userDisk) roles() (owner, peer *lab.Host) {
 		var seen []string
 		for _, pair := range [][2]*lab.Host{{u.A, u.B}, {u.B, u.A}} {
 			owner, peer = pair[0], pair[1]
+			u.startIfGivenUp(owner)
 			v, err := owner.API().VM(u.t.Context(), u.guest)
-			if strings.Contains(v.Reason, "start it by hand") { // it has reached its restart limit
-				u.vmctl(owner, "vm", "start", u.guest)
-			}
 			if err == nil {
 				if err = lab.Synced(v); err == nil && v.Owner == owner.Name && v.PID != 0 {
 					return nil
@@ -59,6 +58,53 @@ func (u userDisk) roles() (owner, peer *lab.Host) {
 		return fmt.Errorf("%s is not protected: %s", u.guest, strings.Join(seen, "; "))
 	}))
 	return owner, peer
+}
+
+// startIfGivenUp starts a guest that has reached its restart limit.
+func (u userDisk) startIfGivenUp(h *lab.Host) {
+	if v, err := h.API().VM(u.t.Context(), u.guest); err == nil && strings.Contains(v.Reason, "start it by hand") {
+		u.vmctl(h, "vm", "start", u.guest)
+	}
+}
+
+// awaitHotSet waits until the activity log has recorded a write. The release has no such log.
+func (u userDisk) awaitHotSet(owner *lab.Host) {
+	u.t.Helper()
+	u.must(lab.Eventually(u.t.Context(), 30*time.Second, func() error {
+		if r := u.show(owner).Replica; !u.released() && (r == nil || r.ActivityLog == nil || r.ActivityLog.HotBytes == 0) {
+			return fmt.Errorf("no extent is hot: %+v", r)
+		}
+		return nil
+	}))
+}
+
+// awaitSnapshotCopies waits until both hosts have every snapshot.
+func (u userDisk) awaitSnapshotCopies(owner *lab.Host) {
+	u.t.Helper()
+	u.must(lab.Eventually(u.t.Context(), time.Minute, func() error {
+		all, err := owner.API().Snapshots(u.t.Context(), u.guest)
+		for _, one := range all {
+			if len(one.Nodes) < 2 {
+				return fmt.Errorf("snapshot %s is only on %v", one.Name, one.Nodes)
+			}
+		}
+		return err
+	}))
+}
+
+func (u userDisk) ledger(h *lab.Host) string {
+	return filepath.Join(h.StateDir(), "guests", u.show(h).UUID, "ledger")
+}
+
+// awaitSeal waits until a host's stored ledger has the state "idle", in which its seals are valid.
+func (u userDisk) awaitSeal(h *lab.Host) {
+	u.t.Helper()
+	u.must(lab.Eventually(u.t.Context(), 30*time.Second, func() error {
+		if !lab.Contains(u.ledger(h), "\xa5state\xa4idle") { // two msgpack strings
+			return fmt.Errorf("%s has not sealed its images", h.Name)
+		}
+		return nil
+	}))
 }
 
 func (u userDisk) image(h *lab.Host) string {
@@ -90,16 +136,16 @@ func (u userDisk) equal(owner, peer *lab.Host) (sum, wrong string) {
 	return sum, wrong
 }
 
-// lastEvent returns the message of the guest's newest event of a kind on a host.
-func (u userDisk) lastEvent(h *lab.Host, kind string) (message string) {
+// lastEvent returns the guest's newest event of a kind on a host.
+func (u userDisk) lastEvent(h *lab.Host, kind string) (last api.Event) {
 	u.t.Helper()
 	u.must(h.API().Events(u.t.Context(), api.EventFilter{}, func(e api.Event) error {
 		if e.Kind == kind && e.VM == u.guest {
-			message = e.Message
+			last = e
 		}
 		return nil
 	}))
-	return message
+	return last
 }
 
 // readsLittle reports an action after which the hosts have read much of the disk.
@@ -112,7 +158,7 @@ func (u userDisk) readsLittle(action func()) string {
 	after, err := u.Reads(u.t.Context())
 	u.must(err)
 	if read := after.Since(before); read > dataBytes/2 {
-		return fmt.Sprintf("all data was read: %d MiB; %s", read>>20, u.lastEvent(owner, "replica-synced"))
+		return fmt.Sprintf("all data was read: %d MiB; %s", read>>20, u.lastEvent(owner, "replica-synced").Message)
 	}
 	_, wrong := u.equal(owner, peer)
 	return wrong
@@ -132,7 +178,7 @@ func TestResyncReadsWhatChanged(t *testing.T) {
 				u = withData(s, "db", 8<<20)
 			}
 			owner, peer := u.roles()
-			time.Sleep(4 * time.Second) // the guest writes, and its activity log has started
+			u.awaitHotSet(owner)
 			return u.readsLittle(func() { action(owner, peer) })
 		}
 	}
@@ -159,7 +205,8 @@ func TestSnapshotsReadWhatChanged(t *testing.T) {
 		return fault{what: name, try: func(s *site) string {
 			action(u.roles())
 			owner, _ := u.roles()
-			time.Sleep(4 * time.Second) // the guest writes, and the peer gets the previous snapshot
+			u.awaitHotSet(owner)
+			u.awaitSnapshotCopies(owner)
 			if wrong := u.readsLittle(func() { u.do(owner, "snapshot", "create", u.guest, name) }); wrong != "" {
 				return wrong
 			}
@@ -198,9 +245,6 @@ func TestSnapshotsReadWhatChanged(t *testing.T) {
 // TestResyncFallsBack makes the ledger unusable in each way, and changes a block behind it.
 func TestResyncFallsBack(t *testing.T) {
 	var u userDisk
-	state := func(h *lab.Host, name string) string {
-		return filepath.Join(filepath.Dir(filepath.Dir(u.image(h))), name)
-	}
 	pattern := 0
 	edit := func(path string) {
 		pattern++
@@ -212,11 +256,12 @@ func TestResyncFallsBack(t *testing.T) {
 	stopped := func(what string, action func()) fault {
 		return fault{what: what, try: func(s *site) string {
 			u.do(s.A, "vm", "stop", u.guest, "--timeout", "1s")
-			time.Sleep(2 * time.Second) // both hosts seal their images
+			u.awaitSeal(s.A)
+			u.awaitSeal(s.B)
 			action()
 			u.do(s.A, "vm", "start", u.guest)
 			owner, peer := u.roles()
-			if said := u.lastEvent(owner, "replica-synced"); !strings.Contains(said, "because") {
+			if said := u.lastEvent(owner, "replica-synced").Message; !strings.Contains(said, "because") {
 				return "the event gives no reason: " + said
 			}
 			_, wrong := u.equal(owner, peer)
@@ -234,11 +279,11 @@ func TestResyncFallsBack(t *testing.T) {
 			u.restart(u.B, func() { edit(image) })
 		}),
 		stopped("the ledger is damaged", func() {
-			path := state(u.A, "ledger")
+			path := u.ledger(u.A)
 			u.restart(u.A, func() { u.must(os.Truncate(path, 40)) })
 		}),
 		stopped("the ledger is the peer's", func() {
-			from, to := state(u.B, "ledger"), state(u.A, "ledger")
+			from, to := u.ledger(u.B), u.ledger(u.A)
 			u.restart(u.A, func() { u.tool("cp", from, to) })
 		}),
 	})
@@ -254,6 +299,7 @@ func TestRandomCrashes(t *testing.T) {
 	provoke(t, today, func(s *site) { formedWithLongLeases(s); s.newer(s.B) }, []fault{{what: "the copies are equal", try: func(s *site) string {
 		u := withData(s, "db", dataBytes/2, "--hot-set", "64M", "--resync-rate", "40M")
 		random := rand.New(rand.NewPCG(*crashSeed, 28))
+		// The random moment of a fault is the subject; no assertion depends on these delays.
 		wait := func(limit time.Duration) { time.Sleep(time.Duration(random.Int64N(int64(limit)))) }
 		id := u.show(s.A).UUID
 		faults := []struct {
@@ -267,11 +313,16 @@ func TestRandomCrashes(t *testing.T) {
 			}},
 			{"kill of the owner's agent", func(owner, _ *lab.Host) { s.restart(owner, func() { wait(3 * time.Second) }) }},
 			{"kill of the peer's agent", func(_, peer *lab.Host) { s.restart(peer, func() { wait(time.Second) }) }},
-			{"kill of QEMU", func(owner, _ *lab.Host) {
-				if pid := owner.QEMU(t.Context(), id); pid != 0 {
-					_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended
-					time.Sleep(time.Second)
-				}
+			{"kill of QEMU", func(_, _ *lab.Host) {
+				s.must(lab.Eventually(t.Context(), 2*time.Minute, func() error { // it may be restarting, or have failed over
+					for _, h := range []*lab.Host{s.A, s.B} {
+						u.startIfGivenUp(h)
+						if pid := h.QEMU(t.Context(), id); pid != 0 {
+							return syscall.Kill(pid, syscall.SIGKILL)
+						}
+					}
+					return errors.New("no host runs the guest")
+				}))
 			}},
 		}
 		var previous string
@@ -279,18 +330,24 @@ func TestRandomCrashes(t *testing.T) {
 		owner, peer := u.roles()
 		for injected := 0; injected < *crashRounds; checks++ {
 			var names []string
+			var lastFault time.Time
 			for range 1 + random.IntN(2) {
 				wait(5 * time.Second)
 				f := faults[random.IntN(len(faults))]
+				lastFault = time.Now()
 				f.inject(owner, peer)
 				names, injected = append(names, f.name), injected+1
 			}
-			time.Sleep(2 * time.Second) // the owner notices the fault
-			owner, peer = u.roles()
-			said := u.lastEvent(owner, "replica-synced")
+			s.must(lab.Eventually(t.Context(), 2*time.Minute, func() error {
+				if owner, peer = u.roles(); u.lastEvent(owner, "replica-synced").Time.Before(lastFault) {
+					return fmt.Errorf("no resync has followed the %s", strings.Join(names, ", then "))
+				}
+				return nil
+			}))
+			said := u.lastEvent(owner, "replica-synced").Message
 			s.t.Logf("fault %d: %s: %s", injected, strings.Join(names, ", then "), said)
 			sum, wrong := u.equal(owner, peer)
-			switch repaired := u.lastEvent(s.A, "replica-repaired") + u.lastEvent(s.B, "replica-repaired"); {
+			switch repaired := u.lastEvent(s.A, "replica-repaired").Message + u.lastEvent(s.B, "replica-repaired").Message; {
 			case wrong != "":
 				return wrong
 			case repaired != "":
