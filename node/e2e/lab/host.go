@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"vmctl/node/api"
+
+	vmnetwork "vmctl/vm/network"
 )
 
 // Host is one machine of the lab: a network namespace, its processes and files.
@@ -186,7 +188,7 @@ func (h *Host) PowerCut(ctx context.Context) error {
 	}
 	<-h.gone
 	h.kernel.running = false
-	return errors.Join(h.dropTaps(ctx), h.loseRAM(), os.RemoveAll(filepath.Join(h.dir, "r")))
+	return errors.Join(h.dropTaps(ctx), h.dropServicePorts(ctx), h.loseRAM(), os.RemoveAll(filepath.Join(h.dir, "r")))
 }
 
 // kill ends all processes of the host, and takes its cable down with the first.
@@ -219,6 +221,21 @@ func (h *Host) dropTaps(ctx context.Context) error {
 		taps, err := h.Taps(ctx)
 		for _, tap := range taps {
 			err = errors.Join(err, h.inside(ctx, "ip", "link", "del", tap))
+		}
+		return err
+	})
+}
+
+// dropServicePorts detaches the namespaces of load-balanced services. A socket with unacknowledged
+// data keeps such a namespace alive after its agent is killed, and the namespace would answer for
+// the service's address when the host is powered on again.
+func (h *Host) dropServicePorts(ctx context.Context) error {
+	return Eventually(ctx, 2*time.Second, func() error {
+		out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-br", "link", "show", "type", "veth").Output()
+		for line := range strings.Lines(string(out)) {
+			if port, _, _ := strings.Cut(line, "@"); strings.HasPrefix(port, vmnetwork.ServicePort) {
+				err = errors.Join(err, h.inside(ctx, "ip", "link", "del", port))
+			}
 		}
 		return err
 	})
