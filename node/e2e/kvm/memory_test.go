@@ -87,7 +87,12 @@ func (p *pair) reader() {
 		p.must(err)
 	}
 	serial := func(h *lab.Host) string {
-		return string(lab.Since(filepath.Join(h.StateDir(), "guests", p.vm.UUID, "serial.log"), 0))
+		p.Helper()
+		output, err := os.ReadFile(filepath.Join(h.StateDir(), "guests", p.vm.UUID, "serial.log"))
+		if !errors.Is(err, os.ErrNotExist) { // the peer has no log until its first QEMU starts
+			p.must(err)
+		}
+		return string(output)
 	}
 	// counts waits until the guest has counted on, with its SynIC page and without another boot.
 	counts := func(after string) {
