@@ -68,16 +68,40 @@ func (s *Side) keepInPlace(kept string, reused []records.DiskSize) error {
 		if slices.ContainsFunc(reused, func(d records.DiskSize) bool { return s.replicaDisk(d.Name) == path }) {
 			continue
 		}
-		if err := disk.Rename(path, filepath.Join(kept, entry.Name())); err != nil {
+		if err := moveToDiverged(path, filepath.Join(kept, entry.Name())); err != nil {
 			return err
 		}
 	}
 	for _, d := range reused {
+		// An interrupted attempt may have linked the disk as diverged. Removing the diverged
+		// disks would then delete the replica.
+		if link := filepath.Join(kept, d.Name+movedMark+vm.FormatRaw); linkTarget(link) == s.replicaDisk(d.Name) {
+			if err := os.Remove(link); err != nil {
+				return err
+			}
+		}
 		if err := undo.CreateRetained(durable.Files{}, filepath.Join(kept, d.Name+divergedSuffix), d.Size); err != nil {
 			return err
 		}
 	}
 	return disk.SyncDirectory(s.guest.Layout.Disks())
+}
+
+// moveToDiverged moves a file into a directory of diverged disks. Each attempt creates the marker
+// and the links to relocated disks anew, so an interrupted attempt may have moved them already.
+func moveToDiverged(from, to string) error {
+	err := disk.Rename(from, to)
+	sameLink := linkTarget(from) != "" && linkTarget(from) == linkTarget(to)
+	if errors.Is(err, os.ErrExist) && (sameLink || filepath.Base(from) == wholeMark) {
+		return os.Remove(from)
+	}
+	return err
+}
+
+// linkTarget returns the target of a symbolic link, or "" if path is not a link.
+func linkTarget(path string) string {
+	target, _ := os.Readlink(path)
+	return target
 }
 
 // divergedLog returns the log that retains the old content of a replica's disk, or "".

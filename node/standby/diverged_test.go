@@ -8,7 +8,10 @@ import (
 	"testing"
 
 	"vmctl/node/records"
+	"vmctl/node/state/statetest"
 	"vmctl/snapshot/undo"
+	"vmctl/store"
+	"vmctl/vm"
 	"vmctl/vm/disk"
 )
 
@@ -100,4 +103,39 @@ func TestExportOfKeptBlocksOverwritesNothing(t *testing.T) {
 		t.Errorf("the export over a file returned %v", err)
 	}
 	wantContent(t, taken, []byte("mine"))
+}
+
+// If the agent dies after it has set the old disks aside, and before it has stored that, the next
+// agent repeats the step. The owner may have changed its disks in between.
+func TestSettingDisksAsideIsRepeated(t *testing.T) {
+	both, first := sizesOf(8*kib, 16*kib), sizesOf(8*kib)
+	for name, c := range map[string]struct {
+		format      string
+		inSync      bool
+		interrupted []records.DiskSize
+	}{
+		"the replica was in sync":          {vm.FormatRaw, true, both},
+		"a relocated disk is not reusable": {vm.FormatQcow2, false, both},
+		"a relocated disk became reusable": {vm.FormatRaw, false, first},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, _ := mover(t, c.format)
+			must(t, s.test.Host.DB.Update(func(tx *store.Tx) error {
+				_, err := records.Ends.Put(tx, statetest.ID, records.End{Epoch: 3, Whole: c.inSync})
+				return err
+			}))
+			request := records.OpenRequest{Epoch: 4, Disks: c.interrupted}
+			must(t, s.makeRoom(s.place(), request, false, s.reusable(s.place(), request)))
+			request.Disks = both
+			_, err := s.prepare(t.Context(), "b", request)
+			must(t, err)
+			old := s.keptOf(t, 3)
+			if old.Whole != c.inSync {
+				t.Errorf("the diverged disks are %+v", old)
+			}
+			if must(t, s.RemoveKept(old, "test")); disk.Missing(s.replicaDisk("d1")) {
+				t.Error("the replica was deleted with the diverged disks")
+			}
+		})
+	}
 }
