@@ -72,6 +72,14 @@ func (s *Side) keepInPlace(kept string, reused []records.DiskSize) error {
 			return err
 		}
 	}
+	// The logs of an interrupted attempt are empty. That of a disk which is no longer reused would
+	// record the content of the disk's new replica.
+	logs, _ := filepath.Glob(filepath.Join(kept, "*"+divergedSuffix))
+	for _, log := range logs {
+		if err := os.Remove(log); err != nil {
+			return err
+		}
+	}
 	for _, d := range reused {
 		// An interrupted attempt may have linked the disk as diverged. Removing the diverged
 		// disks would then delete the replica.
@@ -139,7 +147,12 @@ func (s *Side) retention(place records.Place) *checkpoint.Retention {
 	}
 	r := *place.Retained
 	return &checkpoint.Retention{
-		Log:   func(name string) string { return s.divergedLog(place, name) },
+		Log: func(name string) string {
+			if rescued := filepath.Join(s.keptDir(r.Epoch), name+"."+vm.FormatRaw); !disk.Missing(rescued) {
+				return "" // the log belongs to the rescued image, not to the replica that took its place
+			}
+			return s.divergedLog(place, name)
+		},
 		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
 		Resynced: func(bytes int64) error {
 			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.BootID()

@@ -139,3 +139,25 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 		})
 	}
 }
+
+func TestDiskThatIsNoLongerReusedLosesItsLog(t *testing.T) {
+	s := formerOwner(t)
+	must(t, os.RemoveAll(s.keptDir(3)))
+	request := records.OpenRequest{Epoch: 4, Disks: sizesOf(8*kib, 16*kib)}
+	must(t, s.makeRoom(s.place(), request, false, s.reusable(s.place(), request)))
+	request.Disks = sizesOf(8*kib, 8*kib)
+	_, err := s.prepare(t.Context(), "b", request)
+	must(t, err)
+	if log := s.divergedLog(s.place(), "d1"); log != "" {
+		t.Errorf("the new replica of d1 logs to %s", log)
+	}
+	wantContent(t, filepath.Join(s.keptDir(3), "d1.raw"), oldSecondDisk)
+}
+
+func TestInterruptedRescueKeepsTheLogFromTheNewReplica(t *testing.T) {
+	s := diverged(t, true)
+	must(t, os.Rename(s.replicaDisk("d1"), filepath.Join(s.keptDir(3), "d1.raw")))
+	if log := s.retention(s.place()).Log("d1"); log != "" {
+		t.Errorf("the new replica of d1 logs to %s", log)
+	}
+}

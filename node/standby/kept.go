@@ -97,7 +97,10 @@ func (s *Side) makeRoom(place records.Place, request records.OpenRequest, given 
 	}
 	disks, name, kept := s.guest.Layout.Disks(), s.guest.Name(), s.keptDir(place.Epoch)
 	if _, err := os.Stat(disks); errors.Is(err, os.ErrNotExist) && len(reused) == 0 {
-		return nil
+		if disk.Missing(kept) {
+			return nil
+		}
+		return disk.SyncDirectory(s.guest.Layout.State) // an interrupted attempt may have renamed the directory without syncing
 	}
 	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkMoved(notReused(place.Moved, reused))); err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
@@ -109,7 +112,7 @@ func (s *Side) makeRoom(place records.Place, request records.OpenRequest, given 
 	}
 	var err error
 	if len(reused) == 0 && disk.Missing(kept) {
-		err = os.Rename(disks, kept)
+		err = disk.Rename(disks, kept)
 	} else {
 		err = s.keepInPlace(kept, reused)
 	}

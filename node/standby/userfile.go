@@ -49,7 +49,7 @@ func (s *Side) releaseDetached(request records.OpenRequest) error {
 	}
 	for _, f := range s.detached(request) {
 		s.closeLocked()
-		if err := errors.Join(s.Remove(), checkpoint.DiscardUndo(f.Path)); err != nil {
+		if err := errors.Join(s.Remove(), checkpoint.DiscardUndo(f.Path), s.restoreDivergedName(f)); err != nil {
 			return err
 		}
 		// Without Disks, a rebuild that is interrupted here is repeated.
@@ -60,6 +60,24 @@ func (s *Side) releaseDetached(request records.OpenRequest) error {
 		s.host.Journal.Record(events.Info, "disk-removed", name, fmt.Sprintf("%s is no longer disk %s of %s; the file stays, and may lack the last writes", f.Path, f.Name, name))
 	}
 	return nil
+}
+
+// restoreDivergedName gives a path= file its name back if an interrupted rebuild has set the file
+// aside. Otherwise the file would be deleted with the diverged disks.
+func (s *Side) restoreDivergedName(f records.UserFile) error {
+	epoch := s.guest.Now().Place.Epoch
+	target, preserved := disk.Target(f.Path), s.keptName(f, epoch)
+	if epoch == 0 || !disk.Missing(target) || disk.Missing(preserved) {
+		return nil
+	}
+	for _, parent := range []string{s.guest.Layout.Disks(), s.keptDir(epoch)} {
+		if link := filepath.Join(parent, f.Name+movedMark+f.Format); linkTarget(link) == preserved {
+			if err := os.Remove(link); err != nil {
+				return err
+			}
+		}
+	}
+	return disk.Rename(preserved, target)
 }
 
 // replicaImage is replicaDisk with symbolic links resolved if the file is the user's. A link

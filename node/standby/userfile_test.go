@@ -159,3 +159,13 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 		})
 	}
 }
+
+func TestDetachedUserFileGetsItsNameBack(t *testing.T) {
+	s, path, content := lender(t)
+	_, err := s.replicaUserFiles(s.place(), records.OpenRequest{Epoch: 4, Disks: sizesOf(8*kib, 8*kib)}, nil)
+	must(t, err)
+	_, err = s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: sizesOf(8 * kib)})
+	must(t, err)
+	must(t, s.RemoveKept(s.keptOf(t, 3), "test"))
+	wantContent(t, path, content)
+}
