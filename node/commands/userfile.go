@@ -178,6 +178,9 @@ func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, optio
 	f, known := g.Now().Place.UserFile(what.Name)
 	move = protect.Relocation{Disk: i, To: vm.DiskFile{Path: what.Path, Format: what.Format}, Return: true}
 	move.Retain = !disk.Missing(what.Path) && (!known || !f.Overwritable() || disk.HasSnapshots(what.Path, what.Format))
+	if disk.Missing(what.Path) { // an interrupted attempt may still hold the user's file under its temporary name
+		move.Retain = !disk.Missing(disk.Target(what.Path) + state.OutdatedSuffix)
+	}
 	if err := d.admit(ctx, g, &said, &move, options.Force); err != nil {
 		return said, move, err
 	}

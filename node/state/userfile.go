@@ -38,10 +38,22 @@ func (g *Guest) RecordUserFiles() error {
 // ReinstateUserFiles gives outdated files their names back after an interrupted attempt to
 // return a disk. No disk of the guest may be on its way.
 func (g *Guest) ReinstateUserFiles() (err error) {
-	place := g.Now().Place
-	for _, f := range place.UserFiles {
-		target := disk.Target(f.Path)
-		if f.Outdated && !slices.Contains(place.Unused, target) && disk.Missing(target) && !disk.Missing(target+OutdatedSuffix) {
+	now := g.Now()
+	local := now.Place
+	var paths []string
+	for _, f := range local.UserFiles {
+		if f.Outdated {
+			paths = append(paths, f.Path)
+		}
+	}
+	for _, d := range now.Record.Spec.Disks { // a disk that was moved away from its file has no record of it
+		if d.Path != "" && now.Mine() && g.Disk(d).Path != d.Path {
+			paths = append(paths, d.Path)
+		}
+	}
+	for _, path := range paths {
+		target := disk.Target(path)
+		if !slices.Contains(local.Unused, target) && disk.Missing(target) && !disk.Missing(target+OutdatedSuffix) {
 			err = errors.Join(err, disk.Rename(target+OutdatedSuffix, target))
 		}
 	}

@@ -1,0 +1,28 @@
+package state_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"vmctl/ha"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/state/statetest"
+	"vmctl/vm"
+)
+
+func TestUnrecordedUserFileGetsItsNameBack(t *testing.T) {
+	for owner, restored := range map[ha.NodeID]bool{"a": true, "b": false} {
+		g, path := statetest.New(t, owner), filepath.Join(t.TempDir(), "own.raw")
+		g.Want(vm.Disk{Name: "d", Path: path, Format: vm.FormatRaw})
+		g.Put(records.Place{Replica: true})
+		if err := errors.Join(os.WriteFile(path+state.OutdatedSuffix, nil, 0o600), g.ReinstateUserFiles()); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := os.Stat(path); (err == nil) != restored {
+			t.Errorf("owned by %s: %v", owner, err)
+		}
+	}
+}
