@@ -41,6 +41,7 @@ func (g *Guest) attend(ctx context.Context, m *state.Machine) {
 	parts.Go(func() { watchSilence(run, g, m) })
 	parts.Go(func() { g.watchConnections(run, m) })
 	parts.Go(func() { g.settleTaking(run, m) })
+	parts.Go(func() { g.reconcileLeaseRecord(run) })
 	parts.Go(func() { g.Standby.Settled(run) })
 	select {
 	case <-m.Done():

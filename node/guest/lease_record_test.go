@@ -1,0 +1,33 @@
+package guest
+
+import (
+	"testing"
+
+	"vmctl/ha"
+	"vmctl/node/state"
+)
+
+func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
+	for name, interrupted := range map[string]ha.Record{
+		"a stop":                 {Level: ha.LevelResume},
+		"a change of protection": {Level: ha.LevelNone, Run: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := newOne(t, "a")
+			g.Change(func(s *state.State) { s.Record.Run = true })
+			err := g.Request(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
+				interrupted.Guest = guest
+				return ha.Own{ID: id, Record: interrupted}
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			g.reconcileLeaseRecord(t.Context())
+			var got ha.GuestStatus
+			err = g.host.Core.Inspect(t.Context(), func(c *ha.Core) { got = c.Status().Guests[0] })
+			if err != nil || got.Level != ha.LevelResume || !got.Run {
+				t.Errorf("the lease record is %+v, %v", got.Record, err)
+			}
+		})
+	}
+}
