@@ -212,6 +212,9 @@ func (o *move) check(ctx context.Context, options api.MigrationOptions) error {
 	if !now.Running() && (now.Rising() || now.Wanted()) {
 		return errStarts(o.guest)
 	}
+	if restore := now.Restoring(); restore != nil && !now.Running() { // the new epoch would void the restore
+		return api.Errorf(api.Conflict, "migrate %s: the restore of snapshot %s is not complete", name, restore.Name).WithHint("Complete it with `vmctl vm start %s`.", name)
+	}
 	if err := refuseFilling("migrate", o.guest); err != nil {
 		return err
 	}

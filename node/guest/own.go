@@ -71,7 +71,7 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 		}
 	}
 	g.Protect.EndedUnseen()
-	if err := (Restoring{g}).finishStaged(); err != nil { // the next start tries again
+	if err := (Restoring{g}).finishInterrupted(); err != nil { // the next start tries again
 		g.Log.Error("cannot finish a restore that was interrupted", "error", err)
 	}
 	g.sayKnown()

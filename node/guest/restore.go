@@ -78,11 +78,11 @@ func (g Restoring) take(restore records.Restore) error {
 	return nil
 }
 
-// finishStaged completes a restore that may have replaced only some of the files, so that
-// nobody copies a mixture of old and new disks from a guest that stays off.
-func (g Restoring) finishStaged() error {
+// finishInterrupted completes the restore of a guest that stays stopped. Until then, its disks
+// may be the old ones, or a mixture of old and new ones, under the snapshot's spec.
+func (g Restoring) finishInterrupted() error {
 	now := g.Now()
-	if restore := now.Restoring(); restore != nil && len(restore.Staged) > 0 && !now.Handing && !now.Wanted() {
+	if restore := now.Restoring(); restore != nil && !now.Handing && !now.Wanted() {
 		return g.take(*restore)
 	}
 	return nil
