@@ -80,6 +80,12 @@ func (u *user) makesAccounts() {
 	u.settles()
 
 	u.clicks("[aria-label='Log out']", "")
+	u.sees("input[type=password]", "")
+	for _, entry := range u.complaints() {
+		if !strings.Contains(entry, "status of 401") || !strings.Contains(entry, "/v1/") { // a poll may arrive just after the session has ended
+			u.t.Errorf("after the logout, the browser's log has %s", entry)
+		}
+	}
 	u.logsInAsAnna()
 	u.sees("h1", "needs the role administer")
 	u.presses("/", 0, 0)

@@ -4,11 +4,14 @@ package console
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"time"
 
 	"vmctl/node/e2e/lab"
 )
@@ -79,6 +82,16 @@ func (u *user) asksGuest(command, answer string) {
 }
 
 func (u *user) usesSerial() {
+	// The page misses output between its read of the log and its connection, so the boot must be over.
+	till, err := u.B.API().VM(u.t.Context(), "till")
+	must(u.t, err)
+	must(u.t, lab.Eventually(u.t.Context(), 150*time.Second, func() error {
+		output, err := os.ReadFile(filepath.Join(u.B.StateDir(), "guests", till.UUID, "serial.log"))
+		if err == nil && !strings.Contains(string(output), "ready>") {
+			err = errors.New("the guest shows no prompt")
+		}
+		return err
+	}))
 	u.clicks(".tabs a", "Serial line")
 	u.sees(terminal, "ready>")
 	u.sees(terminal, "EXT4-fs") // of its boot

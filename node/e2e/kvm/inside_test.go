@@ -225,7 +225,19 @@ func (p *pair) cut(word string) {
 	p.must(p.owner.PowerCut(p.Context()))
 	p.resumed(since, saved)
 	p.cuts++
-	said := p.event("guest-resumed")
+	var said string
+	p.must(lab.Eventually(p.Context(), patience, func() error { // the event is recorded after the guest continues
+		err := p.owner.API().Events(p.Context(), api.EventFilter{Since: since}, func(e api.Event) error {
+			if e.Kind == "guest-resumed" {
+				said = e.Message
+			}
+			return nil
+		})
+		if err == nil && said == "" {
+			err = errors.New("there is no event guest-resumed")
+		}
+		return err
+	}))
 	if p.Log(said); !strings.Contains(said, word) {
 		p.Errorf("%s does not say %q", said, word)
 	}
