@@ -132,6 +132,9 @@ func (s *Side) Keep(ctx context.Context, m *state.Machine) {
 		}
 		unmirrored := ctx.Err()
 		if unmirrored == nil {
+			if s.guest.Now().Phase == state.Synced { // a migration must not rely on mirrors that are being stopped
+				s.guest.Change(func(s *state.State) { s.Phase, s.Reason = state.Outdated, "its protection is being changed" })
+			}
 			s.sayAsked()
 			unmirrored = s.stopMirror(ctx)
 		}
