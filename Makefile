@@ -60,13 +60,13 @@ RACETEST := GOGC=off GOMEMLIMIT=512MiB CGO_ENABLED=1 $(GOTEST) -race -exec 'env 
 SERIAL := -p 1 -parallel 1
 
 # Packages whose tests hold leases in real time.
-LEASED := ./node ./node/guest ./node/lease ./vm/guard/...
+LEASED := ./node ./node/guest ./node/lease ./vm/guard ./vm/watchdog
 # Packages whose tests run the built binary; the race detector would see nothing of it.
 E2E := ./node/e2e/... ./packaging/testguest
 # Packages that replay a crash or a power cut at each change of a file.
-CRASHES := ./snapshot/checkpoint ./snapshot/ledger ./snapshot/replica ./snapshot/replicator ./store
+CRASHES := ./snapshot/checkpoint ./snapshot/ledger ./snapshot/replica ./snapshot/mirror ./store
 # Packages with tests that the race detector makes too slow for the gate.
-HEAVY := ./snapshot/ledger ./snapshot/repository ./snapshot/undo ./vm/text
+HEAVY := ./snapshot/ledger ./snapshot/repository ./snapshot/undo ./vm/parse
 # $(call without,PACKAGES,EXCLUDED)
 without = $$(go list $(1) | grep -vxF "$$(go list $(2))")
 # $(call tagged,PACKAGES) are those that have a file with the build tag "long".
@@ -147,7 +147,7 @@ e2e-long: guest newer-qemu s3 prometheus
 # The packages that drive QEMU, with QEMU 10.
 .PHONY: newer
 newer: newer-qemu
-	PATH=$(NEWER)/bin:$$PATH $(GOTEST) -tags long -p 2 ./vm ./vm/blocks ./vm/cpu ./vm/trial ./vm/video ./snapshot ./snapshot/checkpoint ./snapshot/nbd ./snapshot/replicator
+	PATH=$(NEWER)/bin:$$PATH $(GOTEST) -tags long -p 2 ./vm ./vm/host ./snapshot ./snapshot/checkpoint ./snapshot/nbd ./snapshot/mirror
 
 # The simulator for as long as one likes; SOAK=-resume continues an interrupted run.
 SOAK ?=

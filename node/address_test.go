@@ -15,13 +15,13 @@ func TestAddressMayChange(t *testing.T) {
 	a, b := pair(t)
 	b.stop()
 	b.config.Listen = freeAddr(t)
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	eventually(t, "the peer to be found at its new address", func() bool {
 		cluster, err := a.Cluster(t.Context())
 		return err == nil && cluster.Members[1].Addr == b.addr && cluster.Members[1].Reachable
 	})
 	a.stop() // it finds b by what it has stored
-	a = run(t, a.config)
+	a = nodeRun(t, a.config)
 	eventually(t, "the peer to be heard after a restart", func() bool {
 		cluster, err := a.Cluster(t.Context())
 		return err == nil && cluster.Members[1].Reachable
@@ -36,7 +36,7 @@ func TestBothAddressesChange(t *testing.T) {
 	a.stop()
 	b.stop()
 	a.config.Listen, b.config.Listen = freeAddr(t), freeAddr(t)
-	a, b = run(t, a.config), run(t, b.config)
+	a, b = nodeRun(t, a.config), nodeRun(t, b.config)
 	want(t, "a join where nobody is", of(b.Join(t.Context(), freeAddr(t), a.token(t))), api.Conflict, "its peer a does not answer there")
 	if _, err := b.Join(t.Context(), a.addr, a.token(t)); err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func TestGuestsDoNotNeedTheListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	listens := func() bool { return !slices.Contains(b.alarms(t), "peer-listener") }
 	eventually(t, "an alarm", func() bool { return !listens() })
 	if err := taken.Close(); err != nil {
@@ -82,11 +82,11 @@ func TestNameOfLoopback(t *testing.T) {
 		t.Fatal(err)
 	}
 	config.Listen = net.JoinHostPort("localhost", port)
-	a := run(t, config)
+	a := nodeRun(t, config)
 	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarms(t), "peer-listener") })
 	a.stop()
 	config.Listen = net.JoinHostPort("127.0.0.1", port)
-	a = run(t, config)
+	a = nodeRun(t, config)
 	eventually(t, "the alarm to end", func() bool { return !slices.Contains(a.alarms(t), "peer-listener") })
 }
 
@@ -98,7 +98,7 @@ func TestRenamedHost(t *testing.T) {
 	a.stop()
 	config := a.config
 	config.Name = ""
-	a = run(t, config)
+	a = nodeRun(t, config)
 	if status, err := a.Status(t.Context()); err != nil || status.Node.Name != "a" {
 		t.Errorf("it is %q, %v", status.Node.Name, err)
 	}
@@ -115,7 +115,7 @@ func TestHostsOfOneImage(t *testing.T) {
 	want(t, "a second debian", of(b.Join(t.Context(), a.addr, a.token(t))), api.Conflict, "`name` in /etc/vmctl/vmctl.yaml")
 	b.stop()
 	b.config.Name = "b"
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	if _, err := b.Join(t.Context(), a.addr, a.token(t)); err != nil {
 		t.Fatal(err)
 	}
@@ -125,5 +125,5 @@ func TestHostsOfOneImage(t *testing.T) {
 		t.Errorf("a member takes another name: %v", err)
 	}
 	b.config.Name = "b"
-	run(t, b.config)
+	nodeRun(t, b.config)
 }

@@ -58,11 +58,11 @@ func dirs(t *testing.T, name string) node.Config {
 
 func startAgent(t *testing.T, name string) *agent {
 	t.Helper()
-	return run(t, dirs(t, name))
+	return nodeRun(t, dirs(t, name))
 }
 
-// run starts an agent and returns once it serves.
-func run(t *testing.T, config node.Config) *agent {
+// nodeRun starts an agent and returns once it serves.
+func nodeRun(t *testing.T, config node.Config) *agent {
 	t.Helper()
 	return runBy(t, config, func(ctx context.Context, ready func(*node.Node)) error { return node.Run(ctx, config, ready) })
 }

@@ -1,7 +1,7 @@
 package node
 
 import (
-	"vmctl/node/events/audit"
+	"vmctl/node/audit"
 	"vmctl/vm"
 )
 

@@ -17,7 +17,7 @@ func TestAutostart(t *testing.T) {
 	t.Parallel()
 	config := dirs(t, "a")
 	config.BootID = "boot-1"
-	a := run(t, config)
+	a := nodeRun(t, config)
 	a.make(t, "{name: db, memory: 64M, autostart: true}")
 	a.make(t, "{name: app, memory: 64M, autostart: true, recovery: {after: [db], priority: 9}}")
 	a.make(t, "{name: other, memory: 64M}")
@@ -30,7 +30,7 @@ func TestAutostart(t *testing.T) {
 		t.Helper()
 		a.stop()
 		config.BootID = boot
-		a = run(t, config)
+		a = nodeRun(t, config)
 	}
 	wanted := func() (names []string) {
 		t.Helper()

@@ -12,16 +12,13 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/fence"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
 	"vmctl/node/metrics"
-	"vmctl/node/metrics/thresholds"
-	"vmctl/node/notify"
-	"vmctl/node/pair"
-	"vmctl/node/peer"
-	"vmctl/node/standby"
-	"vmctl/node/systemd"
+	"vmctl/node/replication"
+	"vmctl/node/transport"
 	"vmctl/vm"
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 // Config is how an agent was started. The YAML file has the words of the flags.
@@ -36,8 +33,8 @@ type Config struct {
 	// DirtyTracking is auto, uffd-sync or hashing; empty: auto.
 	DirtyTracking string `yaml:"dirty-tracking"`
 	// Fence switches the other node off; nil: this node has no device for that.
-	Fence    *fence.Device `yaml:"fence"`
-	Watchdog string        `yaml:"watchdog"` // device that resets this host; empty: never
+	Fence    *cluster.Device `yaml:"fence"`
+	Watchdog string          `yaml:"watchdog"` // device that resets this host; empty: never
 	// GuestMemory bounds what guests and replicas may take, such as 6G; empty: all
 	// that the host has.
 	GuestMemory string `yaml:"guest-memory"`
@@ -48,13 +45,13 @@ type Config struct {
 	Jail      *bool    `yaml:"jail"`
 	JailPaths []string `yaml:"jail-paths"`
 
-	Notify notify.Config `yaml:"notify"` // who hears of events and alarms
+	Notify events.Config `yaml:"notify"` // who hears of events and alarms
 
 	// Metrics is where a Prometheus server asks: an address, or the path of a socket; empty: nowhere.
 	Metrics string `yaml:"metrics"`
 
 	// Thresholds are what is too much for a host or a guest.
-	Thresholds thresholds.Thresholds `yaml:"thresholds"`
+	Thresholds metrics.Thresholds `yaml:"thresholds"`
 
 	ownTmpfs bool // nobody has chosen RAMDir
 
@@ -82,7 +79,7 @@ type Config struct {
 }
 
 // words name the parts of a config file.
-var words = text.Words{
+var words = parse.Words{
 	Parts: map[string]string{"Config": "the settings", "Device": "fence", "Target": "a target of notify", "Thresholds": "thresholds", "Guest": "a guest of thresholds"},
 	Kinds: map[string]string{
 		"node.Config": "a list of settings (name: NAME and so on)", "fence.Device": "a mapping (agent: NAME and so on)",
@@ -99,7 +96,7 @@ func ReadConfig(path string) (Config, error) {
 }
 
 func readConfig(path string) (data []byte, config Config, err error) {
-	if data, err = text.ReadFile(path); err != nil {
+	if data, err = parse.ReadFile(path); err != nil {
 		return nil, config, api.Errorf(api.Usage, "read the config file: %v", err)
 	}
 	config, err = parseConfig(path, data)
@@ -108,7 +105,7 @@ func readConfig(path string) (data []byte, config Config, err error) {
 
 func parseConfig(path string, data []byte) (Config, error) {
 	var c Config
-	if err := text.Read(data, &c, words); err != nil && !errors.Is(err, text.ErrEmpty) {
+	if err := parse.Read(data, &c, words); err != nil && !errors.Is(err, parse.ErrEmpty) {
 		return c, api.Errorf(api.Usage, "read the config file %s: %v", path, err).
 			WithHint("See `vmctl node run --help` and the example /usr/share/vmctl/vmctl.yaml for the settings.")
 	}
@@ -124,12 +121,12 @@ func (c *Config) check() error {
 		}
 		c.Name = strings.ToLower(host) // which means the same host
 	}
-	if !pair.ValidName(c.Name) {
+	if !cluster.ValidName(c.Name) {
 		return api.Errorf(api.Usage, "node name %q: use lower-case letters, digits, '-' and '.', 63 at most", c.Name).
 			WithHint("Give one with --name, or as `name` in the config file.")
 	}
 	for _, given := range []struct{ flag, addr string }{{"listen", c.Listen}, {"advertise", c.Advertise}} {
-		if err := peer.CheckAddr(given.addr, peer.NodePort); given.addr != "" && err != nil {
+		if err := transport.CheckAddr(given.addr, transport.NodePort); given.addr != "" && err != nil {
 			return api.Errorf(api.Usage, "--%s: %v", given.flag, err).WithHint("In the config file it is `%s`.", given.flag)
 		}
 	}
@@ -163,7 +160,7 @@ func (c *Config) check() error {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
 	if c.Host == nil {
-		c.Host = systemd.New(c.Log)
+		c.Host = New(c.Log)
 	}
 	if c.BootID == "" {
 		c.BootID = vm.BootID()
@@ -209,8 +206,8 @@ const (
 	keptLeast  = 7 * 24 * time.Hour
 )
 
-func (c *Config) keptPolicy() (standby.KeptPolicy, error) {
-	p := standby.KeptPolicy{Newest: keptNewest, Least: keptLeast}
+func (c *Config) keptPolicy() (replication.KeptPolicy, error) {
+	p := replication.KeptPolicy{Newest: keptNewest, Least: keptLeast}
 	if c.KeptFor < 0 {
 		return p, fmt.Errorf("kept-for %v: use a time of zero or more", c.KeptFor)
 	}

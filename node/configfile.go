@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/notify"
+	"vmctl/node/events"
 	"vmctl/snapshot/durable"
 	"vmctl/vm"
 	"vmctl/vm/redact"
@@ -147,7 +147,7 @@ func CheckFile(path string, complete func(*Config)) error {
 	if _, _, err := config.bounds(host.Memory); err != nil {
 		return err
 	}
-	notifier, err := notify.New(config.Notify, config.Log)
+	notifier, err := events.New(config.Notify, config.Log)
 	if err != nil {
 		return err
 	}

@@ -58,7 +58,7 @@ func TestPeerThatIsGone(t *testing.T) {
 	if err != nil || status.Protected || status.Summary == "" {
 		t.Errorf("%+v, %v", status, err)
 	}
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	eventually(t, "the removal to reach the peer", func() bool {
 		vms, err := b.VMs(ctx)
 		return err == nil && len(vms) == 2
@@ -114,7 +114,7 @@ func TestLeave(t *testing.T) {
 	}
 	want(t, "a second leave", b.Leave(ctx), api.Conflict, "not in a cluster")
 	b.stop()
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	know(b, "theirs of b")
 	if _, err := (api.Gate{Client: b.Client}).SetAccount(ctx, api.Account{Name: "stranger", Role: api.Administer}); err != nil {
 		t.Fatal(err)

@@ -24,12 +24,12 @@ func TestOneNameTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.stop()
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	theirs, err := b.Create(ctx, []byte("{name: web, memory: 64M}"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	a = run(t, a.config)
+	a = nodeRun(t, a.config)
 	for _, n := range []*agent{a, b} {
 		eventually(t, "both to know both", func() bool {
 			vms, err := n.VMs(ctx)

@@ -124,7 +124,7 @@ func TestCreateFromJSON(t *testing.T) {
 		t.Errorf("by UUID: %+v, %v", again, err)
 	}
 	a.stop()
-	a = run(t, a.config)
+	a = nodeRun(t, a.config)
 	if again, err = a.VM(t.Context(), "web"); err != nil || again.UUID != v.UUID || again.Owner != "a" {
 		t.Errorf("after a restart: %+v, %v", again, err)
 	}

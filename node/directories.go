@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/node/events"
-	"vmctl/node/pair"
 	"vmctl/node/records"
 	"vmctl/snapshot/durable"
 	"vmctl/store"
@@ -135,7 +135,7 @@ func inUse(stateDir string) bool {
 	defer db.Close()
 	used := false
 	err = db.View(func(tx *store.Tx) error {
-		_, err := pair.Clusters.Get(tx, store.Only)
+		_, err := cluster.Clusters.Get(tx, store.Only)
 		used = !errors.Is(err, store.ErrNotFound)
 		for row, err := range records.Guests.Prefix(tx, "") {
 			used = used || err != nil || !row.Value.Removed

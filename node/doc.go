@@ -11,4 +11,13 @@
 //   - a guest starts only under a lease, and only once writes that its peer
 //     does not see are allowed (the replica is durably outdated);
 //   - every goroutine ends, and is waited for, before Run returns. Guests run on.
+//
+// # Systemd (files systemd*.go)
+//
+// This part asks the service manager what it is about to do with the host
+// and with the agent's own service, and for more time.
+//
+// It must not know guests or leases. Without systemd every answer is the one of
+// a host that stays up: a host whose service manager cannot be asked is not
+// taken for one that goes down.
 package node

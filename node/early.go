@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/commands"
+	"vmctl/node/service"
 	"vmctl/node/state"
 )
 
@@ -72,7 +72,7 @@ func isEarly(n *Node) func(heldBack) bool {
 			return time.Since(one.since) < lastsFrom
 		case ha.AlarmUnprotected:
 			g := n.guests.Get(string(one.alarm.Guest))
-			return g != nil && (!commands.Covered(g) || time.Since(one.since) < startsWithin && begins(g.Now()) && isThere(n))
+			return g != nil && (!service.Covered(g) || time.Since(one.since) < startsWithin && begins(g.Now()) && isThere(n))
 		}
 		return false
 	}

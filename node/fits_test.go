@@ -18,7 +18,7 @@ func TestWouldNotFit(t *testing.T) {
 	a := startAgent(t, "a")
 	small := dirs(t, "b")
 	small.GuestMemory = "600M"
-	b := run(t, small)
+	b := nodeRun(t, small)
 	join(t, a, b)
 	ctx := t.Context()
 	for _, name := range []string{"one", "two"} {
@@ -64,7 +64,7 @@ func TestWouldNotFit(t *testing.T) {
 	}
 	b.stop()
 	small.GuestMemory = "100M"
-	b = run(t, small)
+	b = nodeRun(t, small)
 	eventually(t, "an alarm when a node has less memory", raised(b))
 	eventually(t, "its peer to say so, too", raised(a))
 	for _, name := range []string{"one", "two"} {

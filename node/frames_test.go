@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
 
@@ -68,11 +68,11 @@ func TestBadFramesOfAMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := peer.ParseToken(a.token(t), peer.JoinToken)
+	token, err := transport.ParseToken(a.token(t), transport.JoinToken)
 	if err != nil {
 		t.Fatal(err)
 	}
-	member, _, err := peer.Join(ctx, a.addr, token, "b", freeAddr(t))
+	member, _, err := transport.Join(ctx, a.addr, token, "b", freeAddr(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestBadFramesOfAMember(t *testing.T) {
 }
 
 // dialAs connects as a member does, and gives what is under the frames.
-func dialAs(t *testing.T, member *peer.Identity, addr, purpose, guest string) *tls.Conn {
+func dialAs(t *testing.T, member *transport.Identity, addr, purpose, guest string) *tls.Conn {
 	t.Helper()
 	key, err := x509.ParseECPrivateKey(member.Key)
 	if err != nil {
@@ -125,11 +125,11 @@ func hangsUp(t *testing.T, what string, conn *tls.Conn, frame []byte) {
 func TestBadFramesInAnswerToAJoin(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
-	certDER, keyDER, err := peer.NewWitnessPair("x")
+	certDER, keyDER, err := transport.NewWitnessPair("x")
 	if err != nil {
 		t.Fatal(err)
 	}
-	pair, err := peer.OpenWitnessPair(certDER, keyDER)
+	pair, err := transport.OpenWitnessPair(certDER, keyDER)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -137,7 +137,7 @@ func TestBadFramesInAnswerToAJoin(t *testing.T) {
 	before := a.files(t)
 	for what, frame := range badFrames {
 		for name, answer := range map[string][]byte{"at once": frame, "after a good handshake": slices.Concat(welcome, frame)} {
-			token, err := peer.NewToken(peer.JoinToken, certDER)
+			token, err := transport.NewToken(transport.JoinToken, certDER)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -58,7 +58,7 @@ func TestGivenAwayInDoubt(t *testing.T) {
 		}
 		served <- qemus(t, v.UUID, 0)
 	}()
-	run(t, a.config)
+	nodeRun(t, a.config)
 	if now := <-served; slices.Contains(now, left[0]) {
 		t.Errorf("the peer may run the guest, and this node still does: processes %v, it was %v", now, left)
 	}

@@ -39,7 +39,7 @@ func TestNotGivenAway(t *testing.T) {
 		}
 		return err
 	})
-	a = run(t, a.config)
+	a = nodeRun(t, a.config)
 	eventually(t, "the guest to go on", func() bool {
 		now, err := a.VM(t.Context(), "web")
 		return err == nil && now.State == "running"

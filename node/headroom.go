@@ -10,24 +10,24 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/task"
 	"vmctl/vm"
-	"vmctl/vm/headroom"
+	"vmctl/vm/host"
 )
 
 // bounds reads the configuration: the memory that guests may take of a host's, and that
 // which is left free.
-func (c *Config) bounds(host vm.Size) (guests, reserve vm.Size, err error) {
-	guests, reserve = host, vm.Size(headroom.DefaultReserve(int64(host)))
+func (c *Config) bounds(hostInfo vm.Size) (guests, reserve vm.Size, err error) {
+	guests, reserve = hostInfo, vm.Size(host.DefaultReserve(int64(hostInfo)))
 	if text := c.MemoryReserve; text != "" {
 		if reserve, err = vm.ParseSize(text); err == nil && reserve > 0 && reserve < vm.MiB {
 			return 0, 0, api.Errorf(api.Usage, "--memory-reserve %q is %v: give a unit, such as 512M or 1G", text, reserve)
 		}
-		if err != nil || reserve < 0 || reserve > host {
-			return 0, 0, api.Errorf(api.Usage, "--memory-reserve %q: use a size such as 1G, at most this host's %v", text, host/vm.MiB*vm.MiB)
+		if err != nil || reserve < 0 || reserve > hostInfo {
+			return 0, 0, api.Errorf(api.Usage, "--memory-reserve %q: use a size such as 1G, at most this host's %v", text, hostInfo/vm.MiB*vm.MiB)
 		}
 	}
 	if text := c.GuestMemory; text != "" {
-		if guests, err = vm.ParseSize(text); err != nil || guests <= 0 || guests > host {
-			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q: use a size such as 6G, at most this host's %v", text, host/vm.MiB*vm.MiB)
+		if guests, err = vm.ParseSize(text); err != nil || guests <= 0 || guests > hostInfo {
+			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q: use a size such as 6G, at most this host's %v", text, hostInfo/vm.MiB*vm.MiB)
 		}
 		if guests < vm.MiB { // no guest is so small
 			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q is %v: give a unit, such as 512M or 6G", text, guests)
@@ -37,8 +37,8 @@ func (c *Config) bounds(host vm.Size) (guests, reserve vm.Size, err error) {
 }
 
 func (n *Node) setReserve(reserve vm.Size) error {
-	n.budget = headroom.NewBudget(int64(reserve))
-	available, err := headroom.System{}.Available()
+	n.budget = host.NewBudget(int64(reserve))
+	available, err := host.System{}.Available()
 	n.budget.Look(time.Now(), available, nil)
 	return err
 }
@@ -50,7 +50,7 @@ const lookForRoom = 250 * time.Millisecond
 func (n *Node) watchRoom(ctx context.Context) {
 	failed := false // and said so
 	task.Every(ctx, lookForRoom, func() {
-		available, err := headroom.System{}.Available()
+		available, err := host.System{}.Available()
 		if err != nil && !failed {
 			n.log.Warn("cannot watch the free memory", "error", err)
 		}

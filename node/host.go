@@ -11,7 +11,7 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/vm"
-	"vmctl/vm/accel"
+	"vmctl/vm/host"
 )
 
 // findHost looks up what this host has for guests.
@@ -30,7 +30,7 @@ func (n *Node) findHost(ctx context.Context) (err error) {
 	}
 	if n.host.Accel == "" {
 		path := filepath.Join(n.config.StateDir, "accel.json")
-		if n.accel, err = accel.Find(ctx, path, n.host.QEMU, n.host.Firmware, n.log); err != nil {
+		if n.accel, err = host.Find(ctx, path, n.host.QEMU, n.host.Firmware, n.log); err != nil {
 			return fmt.Errorf("test whether KVM works on this host: %w", err)
 		}
 	}
@@ -52,9 +52,9 @@ func qemuVersion(program string) string {
 }
 
 // accelerator is what guests run with on this host, as far as is known.
-func (n *Node) accelerator() accel.Result {
+func (n *Node) accelerator() host.Result {
 	if n.accel == nil {
-		return accel.Result{Accel: n.host.Accel}
+		return host.Result{Accel: n.host.Accel}
 	}
 	return n.accel.Now()
 }
@@ -63,7 +63,7 @@ func (n *Node) accelerator() accel.Result {
 const accelWait = 30 * time.Second
 
 // settledAccelerator is accelerator, but waits if KVM has not answered yet.
-func (n *Node) settledAccelerator(ctx context.Context) accel.Result {
+func (n *Node) settledAccelerator(ctx context.Context) host.Result {
 	if n.accel == nil {
 		return n.accelerator()
 	}
@@ -75,14 +75,14 @@ func (n *Node) tellAccel(ctx context.Context) {
 	if n.accel == nil {
 		return
 	}
-	slow := func(found accel.Result) {
+	slow := func(found host.Result) {
 		n.journal.Record(events.Warning, "no-kvm", "", "guests run slowly, because QEMU must emulate the CPU: "+found.Reason)
 	}
 	first := n.accel.Now()
 	switch {
 	case first.Pending:
 		n.journal.Record(events.Warning, "kvm-silent", "", "KVM has not answered yet whether it works here, and is asked again: "+first.Reason)
-	case first.Accel == accel.TCG:
+	case first.Accel == host.TCG:
 		slow(first)
 	}
 	if !first.Pending && !first.Passing {
@@ -90,7 +90,7 @@ func (n *Node) tellAccel(ctx context.Context) {
 	}
 	n.accel.Run(ctx)
 	switch found := n.accel.Now(); {
-	case found.Accel == accel.KVM:
+	case found.Accel == host.KVM:
 		n.journal.Record(events.Info, "kvm-works", "", "KVM works: "+found.Reason)
 	case first.Pending && !found.Pending:
 		slow(found)

@@ -73,7 +73,7 @@ func TestAnotherClustersNodeIsNoPeer(t *testing.T) {
 	})
 	config := dirs(t, "b")
 	config.Listen = b.addr
-	stranger := run(t, config)
+	stranger := nodeRun(t, config)
 	if _, err := stranger.Init(t.Context(), "shop"); err != nil {
 		t.Fatal(err)
 	}
@@ -125,7 +125,7 @@ func TestReplacedHost(t *testing.T) {
 	ctx := t.Context()
 	for range 3 {
 		b.stop()
-		b = run(t, b.config)
+		b = nodeRun(t, b.config)
 	}
 	heard := func(name string) {
 		t.Helper()
@@ -144,7 +144,7 @@ func TestReplacedHost(t *testing.T) {
 	b.stop()
 	config := dirs(t, "b")
 	config.Listen = b.addr
-	b = run(t, config)
+	b = nodeRun(t, config)
 	joined, err := b.Join(ctx, a.addr, a.token(t))
 	if err != nil {
 		t.Fatal(err)

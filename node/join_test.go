@@ -24,7 +24,7 @@ func TestInitTokenJoin(t *testing.T) {
 		}
 	}
 	b.stop()
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	eventually(t, "a restarted node to be heard again", func() bool {
 		cluster, err := a.Cluster(ctx)
 		return err == nil && cluster.Members[1].Reachable

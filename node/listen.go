@@ -11,11 +11,10 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/node/lease"
-	"vmctl/node/networks"
-	"vmctl/node/pair"
-	"vmctl/node/peer"
 	"vmctl/node/task"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
 
@@ -116,14 +115,14 @@ func listenError(err error) error {
 	return api.Errorf(api.Usage, "listen for the peer: %v", err).WithHint("Check that --listen is an address of this host.")
 }
 
-func (n *Node) peerServer() *peer.Server {
-	handlers := map[string]peer.Handler{
-		peer.PurposeJoin: n.cluster.ServeJoin, lease.Purpose: n.links.Serve, pair.PurposeRecords: n.exchange.Serve, purposeAPI: n.serveAPI,
-		purposeSnapshots: bothSnapshots{n}.serve, networks.Purpose: n.networks.Serve,
+func (n *Node) peerServer() *transport.Server {
+	handlers := map[string]transport.Handler{
+		transport.PurposeJoin: n.cluster.ServeJoin, lease.Purpose: n.links.Serve, cluster.PurposeRecords: n.exchange.Serve, purposeAPI: n.serveAPI,
+		purposeSnapshots: bothSnapshots{n}.serve, cluster.Purpose: n.networks.Serve,
 	}
 	maps.Copy(handlers, n.guests.Handlers())
-	return &peer.Server{
-		Self: n.config.Name, Gate: peer.NodeGate{Identity: n.members.Identity, Member: n.members.Member},
+	return &transport.Server{
+		Self: n.config.Name, Gate: transport.NodeGate{Identity: n.members.Identity, Member: n.members.Member},
 		Log: n.log, Handlers: handlers, Options: wire.Options{},
 	}
 }

@@ -6,20 +6,19 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/metrics/history"
-	"vmctl/node/metrics/thresholds"
+	"vmctl/node/metrics"
 )
 
 // watchLoad keeps the load of hosts and guests until ctx ends, and raises alarms about it.
 func watchLoad(ctx context.Context, n *Node) {
-	watch := thresholds.Watch{
+	watch := metrics.Watch{
 		Thresholds: n.config.Thresholds, Node: n.config.Name,
 		Set: func(kind, guest string, on bool, text string) { n.alarms.Set(kind, guest, on, text) },
 		Low: func() bool {
 			return slices.ContainsFunc(n.alarms.List(), func(a api.Alarm) bool { return a.Kind == alarmSpace })
 		},
 	}
-	past, err := n.history.History(ctx, time.Now().Add(-history.Kept), history.Points)
+	past, err := n.history.History(ctx, time.Now().Add(-metrics.Kept), metrics.Points)
 	if err != nil {
 		n.log.Warn("alarms about the load begin without the past", "error", err)
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"vmctl/node/task"
-	"vmctl/vm/logfile"
+	"vmctl/vm"
 )
 
 // logsEvery is how often the guests' logs are looked at: a guest decides how much it
@@ -18,7 +18,7 @@ func (n *Node) keepLogsShort(ctx context.Context) {
 	task.Every(ctx, logsEvery, func() {
 		for _, g := range n.guests.List() {
 			for _, path := range []string{g.Layout.SerialLog(), g.Layout.QEMULog()} {
-				err := logfile.KeepShort(path, logfile.Bound)
+				err := vm.KeepShort(path, vm.Bound)
 				if err != nil && !failed[path] {
 					g.Log.Warn("cannot limit the size of a log of the guest", "error", err)
 				}

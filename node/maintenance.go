@@ -9,11 +9,11 @@ import (
 
 	"vmctl/migrate"
 	"vmctl/node/api"
-	"vmctl/node/commands"
+	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
-	"vmctl/node/pair"
 	"vmctl/node/records"
+	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/task"
 )
@@ -72,7 +72,7 @@ func (n *Node) setMaintenance(on bool) error {
 	if n.self.Maintenance() == on {
 		return nil
 	}
-	return n.self.Change(func(r *pair.Own) { r.Maintenance = on })
+	return n.self.Change(func(r *cluster.Own) { r.Maintenance = on })
 }
 
 // whileInMaintenance gives a context that ends when maintenance does: copying a guest may
@@ -119,7 +119,7 @@ func (n *Node) moveAll(ctx context.Context, refusal error) (all []*leaving) {
 	n.emptied.more(len(all))
 	var copies []*leaving
 	for _, one := range all {
-		if !isCopied(one.guest) || commands.Boots(one.guest) {
+		if !isCopied(one.guest) || service.Boots(one.guest) {
 			copies = append(copies, one)
 			continue
 		}
@@ -142,7 +142,7 @@ func (n *Node) moveAll(ctx context.Context, refusal error) (all []*leaving) {
 // replica of a protected one is being brought up to date it has not.
 func isCopied(g *guest.Guest) bool {
 	now := g.Now()
-	return commands.Covered(g) && (!now.Running() || now.Phase == state.Synced)
+	return service.Covered(g) && (!now.Running() || now.Phase == state.Synced)
 }
 
 // moveAway gives a guest to the peer, running or not.
@@ -150,9 +150,9 @@ func (n *Node) moveAway(ctx context.Context, g *guest.Guest) error {
 	n.emptied.begin(g)
 	defer n.emptied.end(g)
 	switch {
-	case commands.Boots(g):
+	case service.Boots(g):
 		why := n.migration.Empty(ctx, g, n.emptied.tell)
-		if why == nil || ctx.Err() != nil || commands.Paused(g) || !commands.Boots(g) {
+		if why == nil || ctx.Err() != nil || service.Paused(g) || !service.Boots(g) {
 			return why
 		}
 		n.journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s is shut down and boots on the other node, because it could not be moved with its memory: %v", g.Name(), why))
@@ -187,13 +187,13 @@ func (n *Node) askPeer(ctx context.Context) error {
 }
 
 // state is what the peer is to know of this node.
-func (n *Node) state() pair.State {
+func (n *Node) state() cluster.State {
 	record := n.self.Current()
-	return pair.State{Node: n.config.Name, Version: record.Version, Maintenance: record.Maintenance, Down: record.Down}
+	return cluster.State{Node: n.config.Name, Version: record.Version, Maintenance: record.Maintenance, Down: record.Down}
 }
 
 // heard takes what the peer says of itself.
-func (n *Node) heard(state pair.State, kept map[string][]records.Kept) {
+func (n *Node) heard(state cluster.State, kept map[string][]records.Kept) {
 	n.peer.Heard(state)
 	n.peer.HeardKept(kept)
 }

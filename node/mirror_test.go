@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/vm/blocks"
+	"vmctl/vm"
 )
 
 // asked remembers what a monitor was asked.
@@ -24,7 +24,7 @@ func (c asked) Execute(_ context.Context, command string, args, _ any) error {
 // would write on where no replica sees it.
 func TestMirrorWaitsLongerThanALease(t *testing.T) {
 	was := asked{}
-	mirror := blocks.Mirror{Numbers: []int{0}, Monitor: was, Target: "t", Export: "e", Disks: []string{"d"}}
+	mirror := vm.Mirror{Numbers: []int{0}, Monitor: was, Target: "t", Export: "e", Disks: []string{"d"}}
 	if err := mirror.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}

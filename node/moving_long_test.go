@@ -58,7 +58,7 @@ func TestMoveLeavesAFrozenGuest(t *testing.T) {
 	err := <-moved
 	want(t, "a move to a node that is gone", err, api.Failed, "it stays on node a: node b has been silent for 10s; it is frozen there")
 	want(t, "the same", err, api.Failed, "it is frozen there, because its lease has ended: neither the peer nor the witness confirms that this node may run it web continues by itself as soon as the peer or the witness answers")
-	run(t, b.config)
+	nodeRun(t, b.config)
 	eventually(t, "the guest to continue", func() bool {
 		v, err := a.VM(t.Context(), "web")
 		return err == nil && v.State == string(vm.StateRunning) && v.Protection.Level == vm.ProtectNone
@@ -108,7 +108,7 @@ func TestMovedGuestThatDoesNotStart(t *testing.T) {
 		}
 		return err
 	})
-	a = run(t, a.config)
+	a = nodeRun(t, a.config)
 	eventually(t, "its start to fail", func() bool {
 		now, err := a.VM(t.Context(), "web")
 		return err == nil && now.Run && strings.Contains(now.Reason, "format")

@@ -13,33 +13,23 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
+	"vmctl/node/audit"
+	"vmctl/node/backup"
 	"vmctl/node/cluster"
-	"vmctl/node/commands"
-	"vmctl/node/commands/backups"
-	"vmctl/node/commands/balancing"
-	"vmctl/node/commands/snapshots"
 	"vmctl/node/events"
-	"vmctl/node/events/audit"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
 	"vmctl/node/metrics"
-	"vmctl/node/metrics/history"
-	"vmctl/node/networks"
-	"vmctl/node/notify"
-	"vmctl/node/pair"
-	"vmctl/node/planner"
 	"vmctl/node/records"
-	"vmctl/node/standby"
+	"vmctl/node/replication"
+	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/node/watchdog"
 	"vmctl/node/web"
 	"vmctl/snapshot"
 	"vmctl/store"
 	"vmctl/vm"
-	"vmctl/vm/accel"
-	"vmctl/vm/headroom"
-	"vmctl/vm/trial"
+	"vmctl/vm/host"
 )
 
 // Node is a running agent.
@@ -48,42 +38,42 @@ type Node struct {
 	log      *slog.Logger
 	host     vm.Host
 	platform vm.Platform
-	starts   *trial.Starts
-	memory   vm.Size       // of the host, all of it
-	qemu     string        // version, for people
-	accel    *accel.Finder // nil: the user chose the accelerator
+	starts   *vm.Starts
+	memory   vm.Size      // of the host, all of it
+	qemu     string       // version, for people
+	accel    *host.Finder // nil: the user chose the accelerator
 	started  time.Time
-	self     *pair.Self
+	self     *cluster.Self
 
 	db        *store.DB
-	notifier  *notify.Notifier
+	notifier  *events.Notifier
 	journal   *events.Journal
 	trail     *audit.Trail
 	alarms    *events.Alarms
 	early     early
-	peer      *pair.Peer
-	members   *pair.Members
-	exchange  *pair.Exchange
+	peer      *cluster.Peer
+	members   *cluster.Members
+	exchange  *cluster.Exchange
 	core      *lease.Decider
 	links     *lease.Links
-	planner   *planner.Planner
+	planner   *guest.PlannerPlanner
 	guests    *guest.All
-	budget    *headroom.Budget
-	contact   pair.Contact
-	watchdog  *watchdog.Agent
-	commands  *commands.Commands
-	register  *commands.Register
-	migration *commands.Migration
-	cluster   *cluster.Cluster
-	kept      standby.KeptPolicy
+	budget    *host.Budget
+	contact   cluster.Contact
+	watchdog  *cluster.Agent
+	commands  *service.Commands
+	register  *service.Register
+	migration *service.Migration
+	cluster   *service.Cluster
+	kept      replication.KeptPolicy
 	snapshots *snapshot.Local
 
 	console     *web.Server
-	balancing   *balancing.Balancing
-	networks    *networks.Networks
-	history     *history.Keeper
-	snapshotter *snapshots.Snapshots
-	backups     *backups.Backups
+	balancing   *service.Balancing
+	networks    *cluster.Networks
+	history     *metrics.Keeper
+	snapshotter *backup.Snapshots
+	backups     *backup.Backups
 
 	tasks    sync.WaitGroup
 	emptied  emptied
@@ -98,7 +88,7 @@ type Node struct {
 // run on when it ends.
 func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
 	if config.Name == "" { // a host may be renamed, its node is what it was
-		config.Name = pair.NameIn(filepath.Join(config.StateDir, "vmctl.db"))
+		config.Name = cluster.NameIn(filepath.Join(config.StateDir, "vmctl.db"))
 	}
 	if err := config.check(); err != nil {
 		return err
@@ -142,10 +132,10 @@ func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
 
 // load reads what is stored and builds the rooms, in order of need.
 func (n *Node) load(ctx context.Context) (err error) {
-	if n.self, err = pair.CountStart(n.db, n.config.Name); err != nil {
+	if n.self, err = cluster.CountStart(n.db, n.config.Name); err != nil {
 		return err
 	}
-	if n.notifier, err = notify.New(n.config.Notify, n.log); err != nil {
+	if n.notifier, err = events.New(n.config.Notify, n.log); err != nil {
 		return api.Errorf(api.Usage, "start the agent: %v", err).WithHint("See `notify` in the config file.")
 	}
 	if err := n.notifier.Missing(); err != nil && n.config.Mistake == "" {
@@ -162,8 +152,8 @@ func (n *Node) load(ctx context.Context) (err error) {
 	if err := n.journal.Resume(n.notifier, n.alarms); err != nil {
 		return err
 	}
-	n.peer = pair.NewPeer(n.db, n.journal, n.alarms, n.log)
-	n.members = pair.NewMembers(n.db, n.config.Name, n.config.Advertise)
+	n.peer = cluster.NewPeer(n.db, n.journal, n.alarms, n.log)
+	n.members = cluster.NewMembers(n.db, n.config.Name, n.config.Advertise)
 	if err := n.members.Load(); err != nil {
 		return err
 	}
@@ -173,19 +163,19 @@ func (n *Node) load(ctx context.Context) (err error) {
 		}
 	}
 	n.core = lease.NewDecider(n.db, n.log)
-	n.exchange = pair.NewExchange(n.db, n.members, n.log)
-	n.planner = planner.New(n.config.Name)
+	n.exchange = cluster.NewExchange(n.db, n.members, n.log)
+	n.planner = guest.PlannerNew(n.config.Name)
 	if err := n.wireGuests(ctx); err != nil {
 		return err
 	}
 	n.core.Guests, n.core.Notice = n.guests, n.notice
 	n.core.Shared = func(ha.Cluster) { n.exchange.Soon() }
 	n.exchange.Changed, n.exchange.Self, n.exchange.Heard = n.guests.Learn, n.describeSelf, n.heard
-	n.exchange.Tell = func() (pair.State, map[string][]records.Kept) { return n.state(), n.commands.KeptHere() }
+	n.exchange.Tell = func() (cluster.State, map[string][]records.Kept) { return n.state(), n.commands.KeptHere() }
 	n.planner.Guests, n.planner.Core, n.planner.Members, n.planner.Exchange = n.guests, n.core, n.members, n.exchange
 	n.planner.Journal, n.planner.Alarms = n.journal, n.alarms
 	n.wireUsers()
-	if err := errors.Join(vm.RemoveParts(n.config.StateDir), snapshots.Sweep(n.config.StateDir)); err != nil {
+	if err := errors.Join(vm.RemoveParts(n.config.StateDir), backup.Sweep(n.config.StateDir)); err != nil {
 		n.log.Warn("cannot tidy up after an earlier agent", "error", err)
 	}
 	if err := n.guests.Load(); err != nil {

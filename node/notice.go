@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/commands"
 	"vmctl/node/events"
+	"vmctl/node/service"
 )
 
 // notice records what the lease core has to say: alarms, and why it decided
@@ -39,8 +39,8 @@ func (n *Node) raise(a ha.Alarm) {
 	}
 	name := n.guests.NameOf(a.Guest)
 	var advice []string
-	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTaken && a.On && g != nil && commands.Lasts(g.Now().Verdict.Verdict) {
-		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), n.config.Name, commands.PromoteCommand(name)))
+	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTaken && a.On && g != nil && service.Lasts(g.Now().Verdict.Verdict) {
+		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), n.config.Name, service.PromoteCommand(name)))
 	}
 	n.alarms.Set(string(a.Kind), name, a.On, text, advice...)
 }

@@ -6,9 +6,9 @@ import (
 	"testing"
 
 	"vmctl/ha"
+	"vmctl/node/cluster"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/guest"
-	"vmctl/node/pair"
 )
 
 // TestUnprotectedSaysWhy: the alarm of a guest without a replica names what the
@@ -17,9 +17,9 @@ func TestUnprotectedSaysWhy(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	d := eventstest.NewDesk(t, db)
-	n := &Node{alarms: d.Alarms, journal: d.Journal, peer: pair.NewPeer(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler)), members: pair.NewMembers(db, "a", "")}
+	n := &Node{alarms: d.Alarms, journal: d.Journal, peer: cluster.NewPeer(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler)), members: cluster.NewMembers(db, "a", "")}
 	n.guests = guest.NewAll(&guest.Host{})
-	n.peer.Heard(pair.State{Node: "b", Maintenance: true, Version: 1})
+	n.peer.Heard(cluster.State{Node: "b", Maintenance: true, Version: 1})
 	n.notice(ha.Alarm{Kind: ha.AlarmUnprotected, Guest: "u", On: true, Text: "not in sync"})
 	n.notice(ha.Alarm{Kind: ha.AlarmPeer, On: true, Text: "silent"})
 	d.Want(t, "unprotected", []string{"peer-maintenance", "u/unprotected"}, []string{"peer-maintenanceon", "u/unprotectedon", "peer-away"})

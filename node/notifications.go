@@ -5,7 +5,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/node/notify"
 )
 
 // notifyTargets shows who hears of events and alarms.
@@ -31,7 +30,7 @@ func (n *Node) NotifyTest(ctx context.Context) ([]api.NotifyTest, error) {
 			WithHint("Add a webhook, a program or the system log under `notify` in the config file, then run `systemctl restart vmctl` (guests keep running).")
 	}
 	list := []api.NotifyTest{}
-	for _, r := range n.notifier.Test(ctx, notify.Event{
+	for _, r := range n.notifier.Test(ctx, events.Event{
 		Kind: "notify-test", Severity: events.Info, Node: n.config.Name, Message: "this is a test notification from node " + n.config.Name,
 	}) {
 		test := api.NotifyTest{Target: r.Target, OK: r.Err == nil, Millis: float64(r.Took.Microseconds()) / 1000}

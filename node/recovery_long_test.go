@@ -38,7 +38,7 @@ func TestGivenUpAfterItsAttempts(t *testing.T) {
 	if err := errors.Join(os.Rename(disk, disk+".away"), os.Mkdir(disk, 0o700)); err != nil { // which QEMU refuses
 		t.Fatal(err)
 	}
-	a = run(t, a.config)
+	a = nodeRun(t, a.config)
 	givenUp := func() bool {
 		v, err := a.VM(ctx, "web")
 		return err == nil && v.Recovery != nil && v.Recovery.State == "failed"
@@ -51,7 +51,7 @@ func TestGivenUpAfterItsAttempts(t *testing.T) {
 		t.Errorf("events %v", kinds)
 	}
 	a.stop()
-	a = run(t, a.config)
+	a = nodeRun(t, a.config)
 	eventually(t, "the next agent to know", givenUp)
 	if n := count(a.kinds(t, "web"), "start-failed"); n != 2 {
 		t.Errorf("%d failed starts, two attempts were allowed", n)
@@ -89,7 +89,7 @@ func TestLateDiskIsWaitedFor(t *testing.T) {
 	if err := errors.Join(syscall.Kill(v.PID, syscall.SIGKILL), os.Rename(disk, disk+".away")); err != nil {
 		t.Fatal(err)
 	}
-	a = run(t, a.config)
+	a = nodeRun(t, a.config)
 	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarms(t), "guest-failed") })
 	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || !strings.Contains(v.Reason, disk) { // one attempt was allowed
 		t.Errorf("it does not wait: %+v, %v", v, err)

@@ -21,7 +21,7 @@ func TestAdmissionOfWhatThePeerCannotHold(t *testing.T) {
 	t.Parallel()
 	small := dirs(t, "b")
 	small.GuestMemory = "600M"
-	a, b := startAgent(t, "a"), run(t, small)
+	a, b := startAgent(t, "a"), nodeRun(t, small)
 	join(t, a, b)
 	ctx := t.Context()
 	eventually(t, "a to know what b has", func() bool {

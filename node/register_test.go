@@ -15,7 +15,7 @@ func (a *agent) forget(t *testing.T) *agent {
 	if err := os.Remove(filepath.Join(a.config.StateDir, "vmctl.db")); err != nil {
 		t.Fatal(err)
 	}
-	return run(t, a.config)
+	return nodeRun(t, a.config)
 }
 
 // precious creates a guest, and writes something to its disk.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/commands"
-	"vmctl/node/pair"
+	"vmctl/node/cluster"
+	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/snapshot/wire"
 )
@@ -50,7 +50,7 @@ func (n *Node) toPeer() http.RoundTripper {
 }
 
 // dialFor connects an HTTP transport to the peer.
-func dialFor(members *pair.Members, purpose string) func(ctx context.Context, _, _ string) (net.Conn, error) {
+func dialFor(members *cluster.Members, purpose string) func(ctx context.Context, _, _ string) (net.Conn, error) {
 	return func(ctx context.Context, _, _ string) (net.Conn, error) {
 		conn, err := members.Dial(ctx, purpose, "", wire.Options{})
 		if err != nil {
@@ -62,7 +62,7 @@ func dialFor(members *pair.Members, purpose string) func(ctx context.Context, _,
 
 // serveAPI answers the peer's requests on one connection.
 func (n *Node) serveAPI(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
-	serveHTTP(commands.FromPeer(ctx), conn, n.trail.Forwarded(hello.Node, n.backend().Handler()), n.log)
+	serveHTTP(service.FromPeer(ctx), conn, n.trail.Forwarded(hello.Node, n.backend().Handler()), n.log)
 }
 
 func serveHTTP(ctx context.Context, conn *wire.Conn, handler http.Handler, log *slog.Logger) {

@@ -59,7 +59,7 @@ func TestRemoveFrozen(t *testing.T) {
 		return err == nil && v.State == "frozen"
 	})
 	a.stop()
-	a = run(t, a.config)
+	a = nodeRun(t, a.config)
 	if err := a.Remove(ctx, "web", true); err != nil {
 		t.Error(err)
 	}

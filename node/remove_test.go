@@ -48,7 +48,7 @@ func TestRemovalCutOff(t *testing.T) {
 			if err := db.Close(); err != nil {
 				t.Fatal(err)
 			}
-			a = run(t, a.config)
+			a = nodeRun(t, a.config)
 			eventually(t, "the guest's files to be gone", func() bool { return len(a.files(t)) == 0 })
 			wantNothingOf(t, a, v.UUID)
 		})

@@ -83,7 +83,7 @@ func TestResizeStopped(t *testing.T) {
 	if _, err := a.ResizeDisk(ctx, "web", "r", "+1M"); err != nil || a.specSize(t, "web", "r") != 21*vm.MiB {
 		t.Errorf("without the peer: %v", err)
 	}
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	eventually(t, "the peer to hear of it", func() bool { return b.specSize(t, "web", "r") == 21*vm.MiB })
 	if kinds := strings.Join(a.eventKinds(t), " "); !strings.Contains(kinds, "disk-resized") || !strings.Contains(kinds, "overcommitted") {
 		t.Errorf("events: %s", kinds)

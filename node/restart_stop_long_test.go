@@ -148,7 +148,7 @@ func TestShutdownWhileOneIsStarted(t *testing.T) {
 	t.Parallel()
 	config := dirs(t, "a")
 	config.ShutdownTimeout = 10 * time.Second // it has no system that could obey
-	a := run(t, config)
+	a := nodeRun(t, config)
 	ctx := t.Context()
 	v, err := a.Create(ctx, []byte("{name: web, memory: 64M}"))
 	if err != nil {

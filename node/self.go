@@ -6,44 +6,39 @@ import (
 	"path/filepath"
 
 	"vmctl/node/api"
-	"vmctl/node/commands"
-	"vmctl/node/commands/exports"
-	"vmctl/node/commands/hardware"
-	"vmctl/node/commands/images"
-	"vmctl/node/commands/measures"
-	"vmctl/node/commands/outlook"
-	"vmctl/node/commands/standing"
-	"vmctl/node/pair"
+	"vmctl/node/backup"
+	"vmctl/node/cluster"
 	"vmctl/node/records"
-	"vmctl/node/standby"
+	"vmctl/node/replication"
+	"vmctl/node/service"
 	"vmctl/vm"
-	"vmctl/vm/library"
+	"vmctl/vm/disk"
 	"vmctl/vm/network"
 )
 
 // backend is the agent as the API sees it.
 func (n *Node) backend() *api.Backend {
 	return &api.Backend{
-		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &commands.DiskMover{Commands: n.commands}, Holder: &commands.Holder{Commands: n.commands},
+		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &service.DiskMover{Commands: n.commands}, Holder: &service.Holder{Commands: n.commands},
 		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
 		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: measuresOf(n), Historian: n.history,
-		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: outlook.Outlook{Commands: n.commands},
+		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.Outlook{Commands: n.commands},
 		Adopted:  n.adopted,
-		Alarmer:  standing.Alarms{Commands: n.commands},
-		Fitter:   &hardware.Hardware{Commands: commands.Beside{Commands: n.commands}},
-		Images:   &images.Images{Library: &library.Library{Dir: filepath.Join(n.config.StateDir, "images")}},
-		Exporter: &exports.Exports{Commands: commands.Beside{Commands: n.commands}, Snapshots: n.snapshotter},
+		Alarmer:  service.Alarms{Commands: n.commands},
+		Fitter:   &service.Hardware{Commands: service.Beside{Commands: n.commands}},
+		Images:   &service.Images{Library: &disk.Library{Dir: filepath.Join(n.config.StateDir, "images")}},
+		Exporter: &backup.Exports{Commands: service.Beside{Commands: n.commands}, Snapshots: n.snapshotter},
 	}
 }
 
 // measuresOf says how this node and its guests are.
-func measuresOf(n *Node) *measures.Measures {
-	return &measures.Measures{Commands: commands.Beside{Commands: n.commands}}
+func measuresOf(n *Node) *service.Measures {
+	return &service.Measures{Commands: service.Beside{Commands: n.commands}}
 }
 
 // describeSelf is what this node says of itself to the peer.
-func (n *Node) describeSelf() pair.Info {
-	info := pair.Info{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.Maintenance() || n.down(), Running: []string{}, Standbys: map[string]records.Standby{}, Fallbacks: map[string]records.Fallback{}, Lacks: map[string]string{}}
+func (n *Node) describeSelf() cluster.Info {
+	info := cluster.Info{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.Maintenance() || n.down(), Running: []string{}, Standbys: map[string]records.Standby{}, Fallbacks: map[string]records.Fallback{}, Lacks: map[string]string{}}
 	info.Alarm, _ = n.alarms.Standing()
 	info.Lists = true
 	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.Additions
@@ -64,10 +59,10 @@ func (n *Node) describeSelf() pair.Info {
 		if now.Lacks != "" && !now.Mine() {
 			info.Lacks[g.ID] = now.Lacks
 		}
-		if s, ok := standby.Waiting(&now); ok {
+		if s, ok := replication.Waiting(&now); ok {
 			info.Standbys[g.ID] = s
 		}
-		if f, ok := standby.Fallback(&now); ok {
+		if f, ok := replication.Fallback(&now); ok {
 			info.Fallbacks[g.ID] = f
 		}
 	}

@@ -17,7 +17,7 @@ import (
 
 	"vmctl/node"
 	"vmctl/node/api"
-	"vmctl/node/notify"
+	"vmctl/node/events"
 )
 
 // ear is a webhook that notes what it hears.
@@ -30,7 +30,7 @@ type ear struct {
 func newEar(t *testing.T) *ear {
 	e := &ear{}
 	e.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var d notify.Delivery
+		var d events.Delivery
 		if err := json.NewDecoder(r.Body).Decode(&d); err != nil {
 			t.Error(err)
 		}
@@ -111,14 +111,14 @@ func TestNotifications(t *testing.T) {
 		t.Fatal(err)
 	}
 	config := dirs(t, "a")
-	config.Notify = notify.Config{
-		{Webhook: hangs.URL, Timeout: time.Second}, {Webhook: ear.URL, Least: notify.Alarm}, {Exec: program, Least: notify.Alarm},
+	config.Notify = events.Config{
+		{Webhook: hangs.URL, Timeout: time.Second}, {Webhook: ear.URL, Least: events.NotifyAlarm}, {Exec: program, Least: events.NotifyAlarm},
 	}
-	a, b := run(t, config), startAgent(t, "b")
+	a, b := nodeRun(t, config), startAgent(t, "b")
 	join(t, a, b)
 	b.stop()
 	eventually(t, "the webhook to hear of the failure", ear.has("peer-loston"))
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	eventually(t, "the webhook to hear of the return", ear.has("peer-lostoff"))
 	if ear.has("agent-started")() {
 		t.Error("a webhook for alarms hears of everything")
@@ -161,19 +161,19 @@ func TestNotificationsAfterARestart(t *testing.T) {
 	}))
 	defer shut.Close()
 	config := dirs(t, "a")
-	config.Notify = notify.Config{{Webhook: shut.URL}}
+	config.Notify = events.Config{{Webhook: shut.URL}}
 	create := func(a *agent, name string) {
 		t.Helper()
 		if _, err := a.Create(t.Context(), []byte("{name: "+name+", memory: 64M}")); err != nil {
 			t.Fatal(err)
 		}
 	}
-	a := run(t, config)
+	a := nodeRun(t, config)
 	create(a, "one")
 	a.stop()
 	away.Store(false)
 	for _, name := range []string{"two", "three"} { // it has heard all when it hears of the last
-		a = run(t, config)
+		a = nodeRun(t, config)
 		create(a, name)
 		eventually(t, name+" to be told", ear.has(name+"/guest-created"))
 		a.stop()
@@ -187,8 +187,8 @@ func TestNotificationsAfterARestart(t *testing.T) {
 func TestNotifyThatCannotWork(t *testing.T) {
 	t.Parallel()
 	config := dirs(t, "a")
-	config.Notify = notify.Config{{Exec: filepath.Join(t.TempDir(), "none")}}
-	a := run(t, config) // a program that is not there costs nobody his guests
+	config.Notify = events.Config{{Exec: filepath.Join(t.TempDir(), "none")}}
+	a := nodeRun(t, config) // a program that is not there costs nobody his guests
 	if status, err := a.Status(t.Context()); err != nil || len(status.Node.Alarms) != 1 || !strings.Contains(status.Node.Alarms[0].Text, "notify: target 1: find the program") {
 		t.Errorf("%+v, %v", status.Node.Alarms, err)
 	}
@@ -270,7 +270,7 @@ func TestMaintenanceOfANode(t *testing.T) {
 	if got := a.alarms(t); !slices.Equal(got, []string{"peer-maintenance"}) {
 		t.Errorf("while it is away: %q", got)
 	}
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	hear(t, a, b)
 	status, err := b.Status(ctx)
 	if err != nil || !status.Node.Maintenance {
@@ -314,7 +314,7 @@ func TestShutdownOfANode(t *testing.T) {
 		t.Errorf("the peer shows %q", got)
 	}
 	eventually(t, "the peer to be missed", func() bool { return slices.Contains(a.eventKinds(t), "peer-away") })
-	b = run(t, b.config)
+	b = nodeRun(t, b.config)
 	eventually(t, "the alarm to end", func() bool { return len(a.alarms(t)) == 0 })
 	if _, err := b.Create(ctx, []byte("{name: web, memory: 64M}")); err != nil {
 		t.Errorf("after the return: %v", err)
@@ -346,7 +346,7 @@ func TestStopOfTheHost(t *testing.T) {
 	for _, stopping := range []bool{false, true} {
 		config, p := dirs(t, "b"), &power{stopping: stopping}
 		config.Host = p
-		a, b := startAgent(t, "a"), run(t, config)
+		a, b := startAgent(t, "a"), nodeRun(t, config)
 		join(t, a, b)
 		b.stop()
 		want := map[bool]string{false: "peer-lost", true: "peer-off"}[stopping]

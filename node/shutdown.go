@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/commands"
+	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
-	"vmctl/node/pair"
+	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/snapshot/checkpoint"
@@ -66,7 +66,7 @@ func (n *Node) empty(ctx context.Context, cause string) (api.Shutdown, error) {
 	defer task.Start(ctx, n.extend)()
 	report := api.Shutdown{Node: n.config.Name, Moved: []string{}, Stopped: []api.Stay{}, Stay: []api.Stay{}}
 	n.journal.Record(events.Warning, "node-shutdown", "", "this node shuts down "+cause+": it hands its guests over to the peer and stops the others")
-	if err := n.self.Change(func(r *pair.Own) { r.Down = true }); err != nil {
+	if err := n.self.Change(func(r *cluster.Own) { r.Down = true }); err != nil {
 		return report, err
 	}
 	defer n.emptied.over()
@@ -107,7 +107,7 @@ func (n *Node) emptyAll(ctx context.Context, todo []*guest.Guest, refusal error,
 			why := refusal
 			// One that is paused would have to go on to be shut down for the peer.
 			copied := isCopied(g)
-			if why == nil && (!copied || commands.Boots(g) && commands.Paused(g)) {
+			if why == nil && (!copied || service.Boots(g) && service.Paused(g)) {
 				copies <- struct{}{}
 				if err := n.copyAway(ctx, g, copyUntil); !copied {
 					why = err
@@ -182,7 +182,7 @@ func (n *Node) emptyOf(ctx context.Context, g *guest.Guest, why error) (moved bo
 		return !g.IsMine(), "it has stopped", nil
 	}
 	g.Change(func(s *state.State) { s.Handing = true }) // it is not started again here
-	bound := commands.StopBound
+	bound := service.StopBound
 	if deadline, ok := ctx.Deadline(); ok {
 		bound = min(bound, powerdownBound(time.Until(deadline), cmp.Or(n.config.ShutdownTimeout, leaveBound)))
 	}

@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"time"
 
-	"vmctl/node/commands/snapshots"
-	"vmctl/snapshot/distant"
+	"vmctl/node/backup"
+	"vmctl/snapshot/repository"
 	"vmctl/snapshot/wire"
 )
 
@@ -21,8 +21,8 @@ const idleSnapshots = 30 * time.Second
 type bothSnapshots struct{ *Node }
 
 // peer is the other node's side.
-func (n bothSnapshots) peer() *snapshots.Peer {
-	return &snapshots.Peer{Name: n.other, Transport: &http.Transport{DialContext: dialFor(n.members, purposeSnapshots), IdleConnTimeout: idleSnapshots}}
+func (n bothSnapshots) peer() *backup.Peer {
+	return &backup.Peer{Name: n.other, Transport: &http.Transport{DialContext: dialFor(n.members, purposeSnapshots), IdleConnTimeout: idleSnapshots}}
 }
 
 // other is the other node, if it answers and keeps snapshots.
@@ -41,5 +41,5 @@ func (n bothSnapshots) serve(ctx context.Context, conn *wire.Conn, _ wire.Hello)
 		conn.Close()
 		return
 	}
-	serveHTTP(ctx, conn, distant.Handler(n.snapshots.Place()), n.log)
+	serveHTTP(ctx, conn, repository.Handler(n.snapshots.Place()), n.log)
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/fence"
+	"vmctl/node/cluster"
 )
 
 // fenceScript is a fencing device that says what a file beside it says.
@@ -20,7 +20,7 @@ esac
 `
 
 // device writes a fencing device that says the power is as given.
-func device(t *testing.T, power string) *fence.Device {
+func device(t *testing.T, power string) *cluster.Device {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range map[string]string{"agent": fenceScript, "power": power} {
@@ -28,7 +28,7 @@ func device(t *testing.T, power string) *fence.Device {
 			t.Fatal(err)
 		}
 	}
-	return &fence.Device{Agent: filepath.Join(dir, "agent")}
+	return &cluster.Device{Agent: filepath.Join(dir, "agent")}
 }
 
 // TestModes: what is refused before a third vote is changed, and what is shown
@@ -44,7 +44,7 @@ func TestModes(t *testing.T) {
 	want(t, "fencing without a device", set(a, api.ModeChange{Mode: "fence"}), api.Conflict, "no fencing device")
 	for _, step := range []struct {
 		name         string
-		ours, theirs *fence.Device
+		ours, theirs *cluster.Device
 		code         api.Code
 		say          string
 	}{
@@ -76,10 +76,10 @@ func TestModes(t *testing.T) {
 }
 
 // again restarts an agent with another fencing device.
-func again(t *testing.T, a *agent, d *fence.Device) *agent {
+func again(t *testing.T, a *agent, d *cluster.Device) *agent {
 	t.Helper()
 	a.stop()
 	config := a.config
 	config.Fence = d
-	return run(t, config)
+	return nodeRun(t, config)
 }

@@ -16,7 +16,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node"
 	"vmctl/node/api"
-	"vmctl/vm/guard/watchdog"
+	"vmctl/vm/watchdog"
 )
 
 // fakeWatchdog is a file that tells what was done to it: O for opened, V for disarmed.
@@ -78,7 +78,7 @@ func TestWatchdogKeeper(t *testing.T) {
 	if err := os.WriteFile(config.Watchdog, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a := run(t, config)
+	a := nodeRun(t, config)
 	if _, err := a.Create(t.Context(), []byte("{name: web, memory: 16M}")); err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +91,7 @@ func TestWatchdogKeeper(t *testing.T) {
 	if s, err := a.keeper(t); err != nil || s.Guests != 1 {
 		t.Errorf("without the agent: %+v, %v", s, err)
 	}
-	a = run(t, config)
+	a = nodeRun(t, config)
 	a.looksAfter(t, 1)
 
 	if err := syscall.Kill(keeperPID(t, config), syscall.SIGKILL); err != nil {
@@ -118,7 +118,7 @@ func TestLeaseTooShortForTheWatchdogLeft(t *testing.T) {
 	if err := os.WriteFile(config.Watchdog, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a := run(t, config)
+	a := nodeRun(t, config)
 	if _, err := a.Init(t.Context(), "two"); err != nil {
 		t.Fatal(err)
 	}
@@ -131,7 +131,7 @@ func TestLeaseTooShortForTheWatchdogLeft(t *testing.T) {
 	a.looksAfter(t, 1)
 	a.stop()
 	config.Watchdog = ""
-	a = run(t, config)
+	a = nodeRun(t, config)
 	const short = 0.5
 	_, err := a.SetLease(t.Context(), short)
 	want(t, "a short lease while a guest has the watchdog", err, api.Conflict, "the watchdog ")
@@ -171,7 +171,7 @@ func TestWatchdogMissing(t *testing.T) {
 
 	config = dirs(t, "b")
 	config.Watchdog = "/nonexistent/watchdog"
-	a := run(t, config)
+	a := nodeRun(t, config)
 	eventually(t, "an alarm", func() bool {
 		status, err := a.Status(t.Context())
 		return err == nil && len(status.Node.Alarms) == 1 && status.Node.Alarms[0].Kind == "watchdog" && strings.Contains(status.Node.Alarms[0].Text, config.Watchdog)

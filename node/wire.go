@@ -11,31 +11,22 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/backup"
 	"vmctl/node/cluster"
-	"vmctl/node/commands"
-	"vmctl/node/commands/backups"
-	"vmctl/node/commands/balancing"
-	"vmctl/node/commands/making"
-	"vmctl/node/commands/snapshots"
 	"vmctl/node/guest"
-	"vmctl/node/metrics/history"
-	"vmctl/node/networks"
-	"vmctl/node/pair"
-	"vmctl/node/protect"
+	"vmctl/node/metrics"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/run"
-	"vmctl/node/standby"
+	"vmctl/node/service"
 	"vmctl/node/state"
-	"vmctl/node/watchdog"
 	"vmctl/node/web"
-	"vmctl/node/web/access"
 	"vmctl/snapshot"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/snapshot/replica"
 	"vmctl/vm"
 	"vmctl/vm/disk"
-	"vmctl/vm/guard/unit"
-	"vmctl/vm/trial"
+	"vmctl/vm/guard"
 )
 
 // wireGuests gives the guests what they need of this node.
@@ -44,17 +35,17 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	n.watchdog = watchdog.New(watchdog.Config{
+	n.watchdog = cluster.New(cluster.Config{
 		Device: n.config.Watchdog, Socket: filepath.Join(n.config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(n.config.StateDir, "watchdog.log"),
 		Program: program, Alarm: func(on bool, text string) { n.alarms.Set("watchdog", "", on, text) }, Lease: n.core.LeaseTime, Log: n.log,
 	})
-	place := trial.Place{Host: n.host, Runtime: n.config.RuntimeDir, RAMDir: n.config.RAMDir}
-	if err := trial.Sweep(place); err != nil {
+	place := vm.Place{Host: n.host, Runtime: n.config.RuntimeDir, RAMDir: n.config.RAMDir}
+	if err := vm.TrialSweep(place); err != nil {
 		n.log.Warn("cannot remove the test files of an earlier agent", "error", err)
 	}
-	installed := trial.NewInstalled(n.host.QEMU)
-	n.starts = trial.NewStarts(place, installed)
-	n.platform = vm.NewPlatform(program, unit.DetectLauncher(ctx), n.log)
+	installed := vm.NewInstalled(n.host.QEMU)
+	n.starts = vm.NewStarts(place, installed)
+	n.platform = vm.NewPlatform(program, guard.DetectLauncher(ctx), n.log)
 	if n.platform.Tracking, err = trackingOf(n.config.DirtyTracking); err != nil {
 		return err
 	}
@@ -72,17 +63,17 @@ func (n *Node) wireGuests(ctx context.Context) error {
 		State: state.Host{
 			Name: n.config.Name, Layout: n.layout, DB: n.db, Log: n.log, Written: n.exchange.Soon,
 		},
-		Standby: &standby.Host{
-			Runner: runner, Journal: n.journal, RAMDir: n.config.RAMDir, Trials: standby.NewTrials(place, installed), Soon: n.exchange.Soon,
+		Standby: &replication.StandbyHost{
+			Runner: runner, Journal: n.journal, RAMDir: n.config.RAMDir, Trials: replication.StandbyNewTrials(place, installed), Soon: n.exchange.Soon,
 			Silent: func() time.Time { return n.contact.Silent(time.Now()) }, Heard: n.contact.Last,
 			Leading: func() []string { said, _ := n.exchange.Said(); return said.Leading },
 			Room:    func(g *state.Guest) int64 { return n.guests.RoomForImage(n.budget, g) },
-			Find:    func(id string) *standby.Side { return n.guests.Standby(id) },
+			Find:    func(id string) *replication.StandbySide { return n.guests.Standby(id) },
 			Dial:    n.members.Dial, Unmounted: disk.Unmounted, Inspect: n.core.Inspect,
 		},
-		Protect: &protect.Host{
-			Runner: runner, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: pair.Link{Members: n.members, Exchange: n.exchange, Core: n.core},
-			Trials: protect.NewTrials(installed), Place: place, Share: replica.NewShare(), Turns: checkpoint.NewTurns(),
+		Protect: &replication.Host{
+			Runner: runner, DB: n.db, Journal: n.journal, Alarms: n.alarms, Peer: cluster.Link{Members: n.members, Exchange: n.exchange, Core: n.core},
+			Trials: replication.NewTrials(installed), Place: place, Share: replica.NewShare(), Turns: checkpoint.NewTurns(),
 			Room: func(g *state.Guest) int64 { return guest.Room(n.budget, g) }, Ends: func() bool { return n.guests.Ends() }, Late: n.config.Thresholds.Late,
 		},
 	}
@@ -97,27 +88,27 @@ func (n *Node) layout(id string) vm.Layout {
 
 // wireUsers gives what users ask of this node what it needs.
 func (n *Node) wireUsers() {
-	space := &making.Space{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, Heard: n.contact.Last}
-	n.commands = &commands.Commands{
+	space := &service.Space{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, Heard: n.contact.Last}
+	n.commands = &service.Commands{
 		Space: space,
 		Node:  n.config.Name, StateDir: n.config.StateDir, RAMDir: n.config.RAMDir, Host: n.host, Accel: n.settledAccelerator, Memory: n.memory, Budget: n.budget, KeptPolicy: n.kept,
 		Starts: n.starts, Lacks: n.platform.Lacks,
 		DB: n.db, Log: n.log, Journal: n.journal, Members: n.members, Exchange: n.exchange, Peer: n.peer, Self: n.self, Core: n.core,
 		Planner: n.planner, Guests: n.guests, Describe: n.describe, PeerClient: n.peerClient,
 	}
-	n.snapshotter = &snapshots.Snapshots{Commands: commands.Beside{Commands: n.commands}, Local: n.snapshots, QEMU: n.qemu,
+	n.snapshotter = &backup.Snapshots{Commands: service.Beside{Commands: n.commands}, Local: n.snapshots, QEMU: n.qemu,
 		Peer: bothSnapshots{n}.peer(), Alarms: n.alarms,
 	}
-	n.backups = &backups.Backups{Commands: commands.Beside{Commands: n.commands}, Snapshots: n.snapshotter, Alarms: n.alarms, Book: &backups.Book{DB: n.db, Soon: n.exchange.Soon}}
+	n.backups = &backup.Backups{Commands: service.Beside{Commands: n.commands}, Snapshots: n.snapshotter, Alarms: n.alarms, Book: &backup.Book{DB: n.db, Soon: n.exchange.Soon}}
 	n.commands.Backup = n.backups.Known
-	n.migration = &commands.Migration{Commands: n.commands}
-	n.register = &commands.Register{Commands: n.commands, Alarms: n.alarms}
-	n.cluster = &cluster.Cluster{
+	n.migration = &service.Migration{Commands: n.commands}
+	n.register = &service.Register{Commands: n.commands, Alarms: n.alarms}
+	n.cluster = &service.Cluster{
 		Node: n.config.Name, Log: n.log, Journal: n.journal, Alarms: n.alarms, Members: n.members, Exchange: n.exchange, Peer: n.peer, Self: n.self,
 		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.Device, Describe: n.describe, Hold: n.commands.Hold, Both: n.commands.Both, LoadCore: n.loadCore, PeerClient: n.peerClient,
 	}
 	n.commands.Cluster = n.cluster
-	n.networks = &networks.Networks{Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
+	n.networks = &cluster.Networks{Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
 		for _, g := range n.guests.List() {
 			if spec := g.Spec(); slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Network != "" }) {
 				specs = append(specs, spec)
@@ -127,15 +118,15 @@ func (n *Node) wireUsers() {
 	}}
 	n.trail = trailOf(n)
 	n.console = consoleOf(n)
-	n.balancing = &balancing.Balancing{Commands: n.commands, Agent: api.NewClient(n.Socket()), Alarms: n.alarms, Thresholds: n.config.Thresholds.Balance()}
-	n.history = &history.Keeper{Path: filepath.Join(n.config.StateDir, "history.db"), Source: measuresOf(n), Log: n.log}
+	n.balancing = &service.Balancing{Commands: n.commands, Agent: api.NewClient(n.Socket()), Alarms: n.alarms, Thresholds: n.config.Thresholds.Balance()}
+	n.history = &metrics.Keeper{Path: filepath.Join(n.config.StateDir, "history.db"), Source: measuresOf(n), Log: n.log}
 }
 
 func consoleOf(n *Node) *web.Server {
 	record := n.trail.Console
 	host, _, _ := net.SplitHostPort(cmp.Or(n.config.Advertise, n.config.Listen))
 	return &web.Server{
-		Keys: access.New(n.db, n.exchange.Soon, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
+		Keys: web.New(n.db, n.exchange.Soon, record), Options: records.Settings[api.ConsoleOptions]{DB: n.db, Kind: "console"},
 		Socket: n.Socket(), Dir: n.config.StateDir, Host: host, Record: record, Audit: n.trail, Alarm: func(on bool, text string) { n.alarms.Set("console", "", on, text) }, Log: n.log,
 	}
 }

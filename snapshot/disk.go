@@ -11,7 +11,7 @@ import (
 
 	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/repository"
-	"vmctl/vm/blocks"
+	"vmctl/vm"
 )
 
 // Shown is a disk as it was. Without Now and Old the view tells its holes itself, and may be
@@ -124,10 +124,10 @@ func (d *shownDisk) ReadAt(p []byte, off int64) (n int, err error) {
 
 // readPieces reads each piece of a view by itself, all at once.
 func readPieces(view *nbd.Client, p []byte, off int64) error {
-	results := make(chan error, len(p)/blocks.ViewPiece+2)
+	results := make(chan error, len(p)/vm.ViewPiece+2)
 	count := 0
 	for ; len(p) > 0; count++ {
-		length := min(int64(len(p)), blocks.ViewPiece-off%blocks.ViewPiece)
+		length := min(int64(len(p)), vm.ViewPiece-off%vm.ViewPiece)
 		part, at := p[:length], off
 		go func() { _, err := view.ReadAt(part, at); results <- err }()
 		p, off = p[length:], off+length

@@ -19,7 +19,6 @@ import (
 	"vmctl/snapshot/repository"
 	"vmctl/store/seedtest"
 	"vmctl/vm"
-	"vmctl/vm/blocks"
 	"vmctl/vm/disk"
 	"vmctl/vm/qmp/qmptest"
 )
@@ -125,7 +124,7 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	write(size - 5000)
 
 	told, cut := 0, false
-	l.must(blocks.Disk{Monitor: qemu, Name: "disk0"}.Fill(t.Context(), func(done, total int64) {
+	l.must(vm.BlocksDisk{Monitor: qemu, Name: "disk0"}.Fill(t.Context(), func(done, total int64) {
 		if told++; !cut && done < total {
 			cut = true
 			l.end()
@@ -144,7 +143,7 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	if info, err := (disk.Tool{}).Info(t.Context(), image); err != nil || info.Backing != "" {
 		t.Errorf("the disk is based on %q: %v", info.Backing, err)
 	}
-	l.must(blocks.Disk{Monitor: qemu, Name: "disk0"}.Fill(t.Context(), func(int64, int64) { t.Error("it is filled twice") }))
+	l.must(vm.BlocksDisk{Monitor: qemu, Name: "disk0"}.Fill(t.Context(), func(int64, int64) { t.Error("it is filled twice") }))
 	l.must(qemu.Execute(t.Context(), "quit", nil, nil))
 	raw := filepath.Join(l.dir, "disk.raw")
 	l.must(disk.Tool{}.Create(t.Context(), disk.Request{Path: raw, Format: "raw", Image: image, ImageFormat: "qcow2", ImageShared: true}))

@@ -17,7 +17,6 @@ import (
 	"vmctl/snapshot/repository"
 	"vmctl/store/seedtest"
 	"vmctl/vm"
-	"vmctl/vm/blocks"
 	"vmctl/vm/disk"
 	"vmctl/vm/qmp/qmptest"
 )
@@ -30,7 +29,7 @@ type bench struct {
 	dir    string
 	image  string
 	qemu   qmptest.QEMU
-	views  blocks.Views
+	views  vm.Views
 	shelf  *Shelf
 	wrote  int
 	opened int
@@ -42,7 +41,7 @@ func newBench(t *testing.T) *bench {
 	b.must(os.WriteFile(b.image, nil, 0o600))
 	b.must(os.Truncate(b.image, size))
 	b.qemu = qmptest.StartQEMU(t, dir, b.image)
-	b.views = blocks.Views{{Monitor: b.qemu, Name: "disk0"}}
+	b.views = vm.Views{{Monitor: b.qemu, Name: "disk0"}}
 	var err error
 	b.shelf, err = NewLocal(filepath.Join(dir, "snapshots")).Shelf(t.Context())
 	b.must(err)
@@ -92,7 +91,7 @@ func (b *bench) changed(ctx context.Context, _ int, earlier string) (repository.
 	socket := filepath.Join(b.dir, "nbd")
 	names, err := b.views.Show(ctx, 0, socket, earlier)
 	b.must(err)
-	client, err := nbd.DialBitmap(ctx, socket, names.Changed, blocks.Changes)
+	client, err := nbd.DialBitmap(ctx, socket, names.Changed, vm.Changes)
 	b.must(err)
 	defer client.Close()
 	marked, err := Marked(client)

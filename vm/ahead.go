@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"vmctl/vm/firmware"
 	"vmctl/vm/postcopy"
 	"vmctl/vm/qmp"
 )
@@ -106,7 +105,7 @@ func (m *Machine) otherMemory(ctx context.Context, flash, screen []byte, synic m
 		switch {
 		case name == ramBlock:
 			continue
-		case name == firmware.Block:
+		case name == Block:
 			block.Content = flash
 		case name == biosBlock:
 			block.Content = flash[max(0, int64(len(flash))-size):]

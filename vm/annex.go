@@ -9,14 +9,14 @@ import (
 	"fmt"
 	"slices"
 
-	"vmctl/vm/cpu"
+	"vmctl/vm/host"
 )
 
 // annex is what a device state needs and QEMU does not save. It is the first section of the state:
 // a nested stream that ends at once, with the annex as JSON behind its end. QEMU skips those bytes, so
 // 74ae0454, which knows no annex, loads such a state too. Its own states have none.
 type annex struct {
-	CPU cpu.CPUID `json:"cpu"`
+	CPU host.CPUID `json:"cpu"`
 	// SynIC holds pages by the name of their RAM block.
 	SynIC map[string][]byte `json:"synic,omitempty"`
 }
@@ -59,7 +59,7 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 		return nil, a, errAnnex
 	}
 	for name, page := range a.SynIC {
-		if !cpu.IsSynICBlock(name) || len(page) != 4096 {
+		if !host.IsSynICBlock(name) || len(page) != 4096 {
 			return nil, a, errAnnex
 		}
 	}
@@ -69,12 +69,12 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 // annexOf collects the annex for a state that was just saved. The caller holds m.devices.
 func (m *Machine) annexOf(ctx context.Context, state []byte) (a annex, err error) {
 	if m.devices.cpuid.Words == nil {
-		if m.devices.cpuid, err = cpu.Query(ctx, m.monitor, m.Spec().Accel == AccelKVM); err != nil {
+		if m.devices.cpuid, err = host.Query(ctx, m.monitor, m.Spec().Accel == AccelKVM); err != nil {
 			return a, err
 		}
 	}
 	a.CPU = m.devices.cpuid
-	if cpu.HasHyperV(m.Spec().CPU) {
+	if host.HasHyperV(m.Spec().CPU) {
 		a.SynIC, err = m.devices.synic.Read(ctx, m.monitor, m.guard.PID(), state)
 	}
 	return a, err
@@ -85,9 +85,9 @@ func (m *Machine) annexOf(ctx context.Context, state []byte) (a annex, err error
 func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex, error) {
 	state, a, err := cutAnnex(state)
 	if err == nil && a.CPU.Words != nil {
-		var here cpu.CPUID
-		if here, err = cpu.Query(ctx, m.monitor, m.Spec().Accel == AccelKVM); err == nil {
-			err = cpu.Check(a.CPU, here)
+		var here host.CPUID
+		if here, err = host.Query(ctx, m.monitor, m.Spec().Accel == AccelKVM); err == nil {
+			err = host.Check(a.CPU, here)
 		}
 	}
 	if err != nil {

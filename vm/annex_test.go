@@ -5,13 +5,13 @@ import (
 	"reflect"
 	"testing"
 
-	"vmctl/vm/cpu"
+	"vmctl/vm/host"
 )
 
 const bareState = "QEVM\x00\x00\x00\x03\x00"
 
 var someAnnex = annex{
-	CPU:   cpu.CPUID{Vendor: "GenuineIntel", Words: []cpu.Word{{EAX: 1, Register: "ECX", Features: 5}}},
+	CPU:   host.CPUID{Vendor: "GenuineIntel", Words: []host.Word{{EAX: 1, Register: "ECX", Features: 5}}},
 	SynIC: map[string][]byte{"synic-0-msg-page": bytes.Repeat([]byte{7}, 4096)},
 }
 

@@ -3,10 +3,6 @@ package vm
 import (
 	"fmt"
 	"slices"
-
-	"vmctl/vm/blocks"
-	"vmctl/vm/cdrom"
-	"vmctl/vm/tpm"
 )
 
 // Values of Spec.Firmware, Spec.OS, Disk.Bus and NIC.Model.
@@ -59,7 +55,7 @@ func (s Spec) boardDefaults(h Host) Spec {
 	}
 	word(&s.OS, OSLinux, OSWindows)
 	word(&s.Firmware, FirmwareBIOS, FirmwareUEFI)
-	s.Disks, s.NICs, s.CDROMs = slices.Clone(s.Disks), slices.Clone(s.NICs), cdrom.Named(s.CDROMs)
+	s.Disks, s.NICs, s.CDROMs = slices.Clone(s.Disks), slices.Clone(s.NICs), Named(s.CDROMs)
 	for i := range s.Disks {
 		word(&s.Disks[i].Bus, BusVirtio, BusSATA)
 	}
@@ -83,7 +79,7 @@ func (s Spec) boardDefaults(h Host) Spec {
 		s.Disks = append(s.Disks, Disk{Name: BusFirmware, Bus: BusFirmware})
 	}
 	if s.HasTPM() && s.diskOn(BusTPM) < 0 {
-		s.Disks = append(s.Disks, Disk{Name: BusTPM, Bus: BusTPM, Size: tpm.DiskSize})
+		s.Disks = append(s.Disks, Disk{Name: BusTPM, Bus: BusTPM, Size: DiskSize})
 	}
 	return s
 }
@@ -115,8 +111,8 @@ func (s Spec) checkBoard(f *findings) {
 			f.add("disk %q: it is for a %s that the guest would not have; firmware and tpm are chosen when a guest is created", d.Name, d.Bus)
 		}
 	}
-	if n := s.port(len(s.Disks)) + len(s.CDROMs); n > SATAPorts || len(s.CDROMs) > cdrom.MostDrives {
-		f.add("%d SATA disks and cdroms: at most %d, and %d of them cdroms; put disks on bus virtio", n, SATAPorts, cdrom.MostDrives)
+	if n := s.port(len(s.Disks)) + len(s.CDROMs); n > SATAPorts || len(s.CDROMs) > MostDrives {
+		f.add("%d SATA disks and cdroms: at most %d, and %d of them cdroms; put disks on bus virtio", n, SATAPorts, MostDrives)
 	}
 	for _, d := range s.CDROMs {
 		checkPath(f, "cdrom", d.Image)
@@ -146,12 +142,12 @@ func (s Spec) bootIndex(name string, place int) int {
 	if rank < 0 {
 		rank = len(s.Boot)
 	}
-	return rank*(maxDisks+cdrom.MostDrives) + place + 1
+	return rank*(maxDisks+MostDrives) + place + 1
 }
 
 // diskDevice is what has a disk.
 func (s Spec) diskDevice(i int, l Layout) []string {
-	d, n, top := s.Disks[i], s.DiskNumber(i), blocks.First(s.DiskNumber(i)).Top
+	d, n, top := s.Disks[i], s.DiskNumber(i), First(s.DiskNumber(i)).Top
 	rest := fmt.Sprintf("serial=%s,bootindex=%d", escape(d.Name), s.bootIndex(d.Name, i))
 	switch d.Bus {
 	case BusFirmware:
@@ -184,7 +180,7 @@ func boardArguments(s Spec, o Options) (line []string) {
 			drive += ",format=raw,file=" + escape(o.CDs[i])
 		}
 		line = append(line, "-drive", drive, "-device", fmt.Sprintf("ide-cd,id=%s,bus=ide.%d,drive=medium%d,bootindex=%d",
-			cdrom.Device(i), SATAPorts-len(s.CDROMs)+i, i, s.bootIndex(bootCD, len(s.Disks)+i)))
+			Device(i), SATAPorts-len(s.CDROMs)+i, i, s.bootIndex(bootCD, len(s.Disks)+i)))
 	}
 	if yes(s.Tablet) {
 		line = append(line, "-device", device("qemu-xhci", "usb0", slotUSB), "-device", "usb-tablet,id=tablet0,bus=usb0.0,port=1")

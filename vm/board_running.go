@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"os"
 
-	"vmctl/vm/cdrom"
 	"vmctl/vm/disk"
-	"vmctl/vm/firmware"
 )
 
 // Board is the firmware, the TPM and the CD drives of a machine that runs.
@@ -52,9 +50,9 @@ func (m Board) StoreTPM(ctx context.Context, read func() ([]byte, error)) error 
 }
 
 // flash is the guest's UEFI. The caller holds m.devices.
-func (m Board) flash(ctx context.Context) (_ *firmware.Flash, err error) {
+func (m Board) flash(ctx context.Context) (_ *Flash, err error) {
 	if m.devices.flash == nil {
-		m.devices.flash, err = firmware.Open(ctx, m.monitor, m.guard.PID())
+		m.devices.flash, err = Open(ctx, m.monitor, m.guard.PID())
 	}
 	return m.devices.flash, err
 }
@@ -67,7 +65,7 @@ func (m Board) firmwareOf(ctx context.Context, h Host, state []byte) (devices, c
 	}
 	m.devices.mu.Lock()
 	defer m.devices.mu.Unlock()
-	devices, variables, err := firmware.Split(state)
+	devices, variables, err := Split(state)
 	flash, failed := m.flash(ctx)
 	if err = errors.Join(err, failed); err == nil {
 		content, err = flash.Content()
@@ -85,6 +83,6 @@ func CDs(s Spec, l Layout) (paths []string) {
 }
 
 // LoadCD changes what is in a drive.
-func (m Board) LoadCD(ctx context.Context, drive int, d cdrom.Drive) error {
-	return m.Exclusive(ctx, func(ctx context.Context) error { return cdrom.Load(ctx, m.monitor, drive, d.In(m.layout.Boot())) })
+func (m Board) LoadCD(ctx context.Context, drive int, d Drive) error {
+	return m.Exclusive(ctx, func(ctx context.Context) error { return Load(ctx, m.monitor, drive, d.In(m.layout.Boot())) })
 }

@@ -6,7 +6,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 // ChangeSpec applies a change, a spec in YAML or JSON that has only the fields
@@ -24,7 +24,7 @@ func ChangeSpec(s Spec, change []byte) (Spec, error) {
 		}
 	}
 	var fields map[string]yaml.Node
-	if err := text.Unmarshal(change, &fields); err == nil {
+	if err := parse.Unmarshal(change, &fields); err == nil {
 		// The decoder would write into the list that is there.
 		if _, ok := fields["disks"]; ok {
 			s.Disks = nil
@@ -52,7 +52,7 @@ func ChangeSpec(s Spec, change []byte) (Spec, error) {
 			}
 		}
 	}
-	if err := text.Read(change, &s, words); err != nil && !errors.Is(err, text.ErrEmpty) {
+	if err := parse.Read(change, &s, words); err != nil && !errors.Is(err, parse.ErrEmpty) {
 		return Spec{}, parseError(s.Name, err)
 	}
 	if problems := zeroes(change); problems != nil {

@@ -5,10 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"vmctl/vm/blocks"
-	"vmctl/vm/forward"
 	"vmctl/vm/network"
-	"vmctl/vm/tpm"
 )
 
 // Options is how a guest comes up this time.
@@ -189,7 +186,7 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 	if d.Preallocate {
 		common, zeroes = ",cache.direct=off,cache.no-flush=off,discard=ignore", ""
 	}
-	node := blocks.First(i)
+	node := First(i)
 	line := []string{
 		"-blockdev", fmt.Sprintf("driver=file,node-name=%s,filename=%s,aio=threads%s", node.File, escape(file.Path), common),
 		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Base, node.File, common, zeroes),
@@ -197,7 +194,7 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 	}
 	if d.Bus == BusTPM { // no device has it, and only in JSON can a drive name the node below it
 		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.Low)
-		return append(line, "-drive", "if=none,id="+tpm.Drive+",file="+escape(top)+common)
+		return append(line, "-drive", "if=none,id="+TpmDrive+",file="+escape(top)+common)
 	}
 	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.Low, common))
 }
@@ -209,7 +206,7 @@ func nicArguments(s Spec, i int, n NIC, o Options) []string {
 	case n.Type == NICUser:
 		fmt.Fprintf(&backend, "user,id=n%d", i)
 		for _, text := range n.Forward {
-			if f, err := forward.Parse(text); err == nil {
+			if f, err := Parse(text); err == nil {
 				fmt.Fprintf(&backend, ",hostfwd=%s:%v-:%d", f.Protocol, f.Host, f.Guest)
 			}
 		}

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"vmctl/ha/golden"
-	"vmctl/vm/seed"
+	"vmctl/vm/cloudinit"
 )
 
 // cmdlineCases are launched by TestQEMUAcceptsEveryLine too.
@@ -26,7 +26,7 @@ func cmdlineCases() map[string]Spec {
 		"bare":    {Name: "bare", PVPanic: &off, RNG: &off, GuestAgent: &off},
 		"kvm":     {Name: "kvm", Accel: AccelKVM},
 		"vnc":     {Name: "vnc", Display: DisplayVNC},
-		"seed":    {Name: "seed", CloudInit: &seed.CloudInit{User: "anna", Password: "$6$a$b"}, Disks: []Disk{{Size: GiB}}, NICs: []NIC{{Type: NICUser}}},
+		"seed":    {Name: "seed", CloudInit: &cloudinit.CloudInit{User: "anna", Password: "$6$a$b"}, Disks: []Disk{{Size: GiB}}, NICs: []NIC{{Type: NICUser}}},
 		"outside": {Name: "outside", Disks: []Disk{{Path: "/srv/a,b.qcow2", Format: FormatQcow2}}},
 	}
 }

@@ -8,26 +8,25 @@ import (
 	"slices"
 
 	"vmctl/vm/disk"
-	"vmctl/vm/forward"
-	"vmctl/vm/jail"
-	"vmctl/vm/offer"
+	"vmctl/vm/guard"
+	"vmctl/vm/host"
 )
 
 // jailOf is what the QEMU of a start may reach; nil: anything.
-func jailOf(p Platform, r Request) (*jail.Jail, error) {
+func jailOf(p Platform, r Request) (*guard.Jail, error) {
 	if !p.Jail {
 		return nil, nil
 	}
 	s, l := r.Spec, r.Layout
-	j := &jail.Jail{User: jail.User(s.UUID), Sockets: l.Runtime, Shown: slices.Clone(p.JailPaths), Devices: []string{"/dev/net/tun"}, Faults: r.Options.Ahead}
+	j := &guard.Jail{User: guard.User(s.UUID), Sockets: l.Runtime, Shown: slices.Clone(p.JailPaths), Devices: []string{"/dev/net/tun"}, Faults: r.Options.Ahead}
 	if program, err := filepath.EvalSymlinks(r.Host.QEMU); err == nil {
-		j.Shown = append(j.Shown, jail.Installation(program)...)
+		j.Shown = append(j.Shown, guard.Installation(program)...)
 	}
 	if s.Accel == AccelKVM {
 		j.Devices = append(j.Devices, "/dev/kvm")
 	}
 	if yes(s.Vhost) && !r.Options.NoVhost {
-		j.Devices = append(j.Devices, offer.VhostDevice)
+		j.Devices = append(j.Devices, host.VhostDevice)
 	}
 	log, err := os.OpenFile(l.SerialLog(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err = cmp.Or(err, log.Close()); err == nil && s.HasTPM() {
@@ -50,7 +49,7 @@ func jailOf(p Platform, r Request) (*jail.Jail, error) {
 	for _, n := range s.NICs {
 		j.Network = j.Network || n.Type == NICUser
 		for _, text := range n.Forward {
-			port, _ := forward.Parse(text)
+			port, _ := Parse(text)
 			j.LowPorts = j.LowPorts || port.Host.Port() < 1024
 		}
 	}
@@ -69,7 +68,7 @@ func lent(s Spec, path string) (needs disk.Needs, is bool, err error) {
 // confined is the monitor of a QEMU that may be in a jail.
 type confined struct {
 	Monitor
-	door *jail.Door
+	door *guard.Door
 }
 
 func (c confined) Execute(ctx context.Context, command string, args, reply any) error {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"vmctl/vm/blocks"
 	"vmctl/vm/qmp"
 )
 
@@ -87,7 +86,7 @@ func (m *Machine) Pause(ctx context.Context) error { return m.change(ctx, "pause
 func (m *Machine) Unpause(ctx context.Context) error { return m.change(ctx, "unpause", "cont") }
 
 // LacksRoom says whether the guest stands still because its host had no room for a write.
-func LacksRoom(ctx context.Context, m *Machine) (bool, error) { return blocks.Full(ctx, m.monitor) }
+func LacksRoom(ctx context.Context, m *Machine) (bool, error) { return Full(ctx, m.monitor) }
 
 // WriteAgain has such a guest go on, and no other: QEMU repeats what it could not write.
 func WriteAgain(ctx context.Context, m *Machine) error {

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"vmctl/vm/guard"
-	"vmctl/vm/life"
 	"vmctl/vm/qmp"
 )
 
@@ -181,24 +180,24 @@ func TestShortPausesAreNotReported(t *testing.T) {
 		defer cancel()
 		for range 20 { // checkpoints
 			s.events <- qmp.Event{Name: "STOP"}
-			time.Sleep(life.Settle / 2)
+			time.Sleep(Settle / 2)
 			s.events <- qmp.Event{Name: "RESUME"}
-			time.Sleep(life.Settle / 2)
+			time.Sleep(Settle / 2)
 		}
 		synctest.Wait()
 		if len(events) != 0 {
 			t.Errorf("a checkpoint was reported: %+v", <-events)
 		}
 		s.events <- qmp.Event{Name: "STOP"}
-		time.Sleep(2 * life.Settle)
+		time.Sleep(2 * Settle)
 		if e := <-events; e.Kind != EventRunState || e.State != StatePaused {
 			t.Errorf("event %+v", e)
 		}
 		for range 20 { // it goes on, under checkpoints
 			s.events <- qmp.Event{Name: "RESUME"}
-			time.Sleep(life.Settle / 2)
+			time.Sleep(Settle / 2)
 			s.events <- qmp.Event{Name: "STOP"}
-			time.Sleep(life.Settle / 10)
+			time.Sleep(Settle / 10)
 		}
 		s.events <- qmp.Event{Name: "RESUME"}
 		synctest.Wait()

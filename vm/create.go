@@ -10,8 +10,6 @@ import (
 	"strings"
 
 	"vmctl/vm/disk"
-	"vmctl/vm/firmware"
-	"vmctl/vm/image"
 )
 
 // Create makes a guest's directory on this host: disks from nothing or from
@@ -63,7 +61,7 @@ func Create(ctx context.Context, s Spec, l Layout, h Host, images Images, used [
 		}
 	}
 	if i := s.diskOn(BusFirmware); i >= 0 {
-		if err := errors.Join(firmware.Install(l.Disk(s.Disks[i], false).Path, yes(s.SecureBoot)), disk.SyncDirectory(l.Disks())); err != nil {
+		if err := errors.Join(Install(l.Disk(s.Disks[i], false).Path, yes(s.SecureBoot)), disk.SyncDirectory(l.Disks())); err != nil {
 			return err
 		}
 	}
@@ -103,7 +101,7 @@ func creating(s Spec, err error) error {
 	return fmt.Errorf("create guest %q: %w", s.Name, err)
 }
 
-func createDisk(ctx context.Context, tool disk.Tool, d Disk, l Layout, source image.Image) error {
+func createDisk(ctx context.Context, tool disk.Tool, d Disk, l Layout, source disk.Image) error {
 	if d.Path != "" || d.Size == 0 && d.Image == "" { // it is there, or as large as the firmware that it gets
 		return nil
 	}

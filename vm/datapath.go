@@ -5,8 +5,7 @@ import (
 	"os"
 	"slices"
 
-	"vmctl/vm/cpu"
-	"vmctl/vm/offer"
+	"vmctl/vm/host"
 )
 
 const (
@@ -28,16 +27,16 @@ func (s Spec) Accelerated(asked Spec, h Host) Spec {
 	return s.accelerated(asked, h.offer())
 }
 
-func (s Spec) accelerated(asked Spec, hosts ...offer.QEMU) Spec {
-	if s.Accel != AccelKVM || s.Protection.Level == ProtectFT || slices.ContainsFunc(hosts, func(o offer.QEMU) bool { return !o.KVM.Known() }) {
+func (s Spec) accelerated(asked Spec, hosts ...host.QEMU) Spec {
+	if s.Accel != AccelKVM || s.Protection.Level == ProtectFT || slices.ContainsFunc(hosts, func(o host.QEMU) bool { return !o.KVM.Known() }) {
 		return s
 	}
 	if asked.Queues == 0 {
 		s.Queues = min(s.CPUs, defaultQueues)
 	}
-	fits := !cpu.HasHyperV(s.CPU) || max(s.CPUs, s.MaxCPUs) <= mostSynICsForVhost
+	fits := !host.HasHyperV(s.CPU) || max(s.CPUs, s.MaxCPUs) <= mostSynICsForVhost
 	if asked.Vhost == nil && fits && slices.ContainsFunc(s.NICs, NIC.takesVhost) {
-		s.Vhost = new(!slices.ContainsFunc(hosts, func(o offer.QEMU) bool { return !o.Vhost }))
+		s.Vhost = new(!slices.ContainsFunc(hosts, func(o host.QEMU) bool { return !o.Vhost }))
 	}
 	return s.dataPathDefaults()
 }
@@ -56,7 +55,7 @@ func (s Spec) dataPathDefaults() Spec {
 // HasVhost reports whether the running QEMU can open vhost-net for another NIC. A jail has the
 // device only if the host had it at the start.
 func (m *Machine) HasVhost() bool {
-	_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", m.guard.PID(), offer.VhostDevice))
+	_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", m.guard.PID(), host.VhostDevice))
 	return err == nil
 }
 
@@ -99,10 +98,10 @@ func (s Spec) nicOptions(i int) (options string) {
 	}
 	// The kernel offers these features only from Linux 6.2, and a guest that has accepted one could
 	// not be resumed on an older host.
-	if offer.MachineSince(s.Machine, "7.2", "9.2.0") {
+	if host.MachineSince(s.Machine, "7.2", "9.2.0") {
 		options += ",queue_reset=off"
 	}
-	if offer.MachineSince(s.Machine, "8.2", "9.4.0") {
+	if host.MachineSince(s.Machine, "8.2", "9.4.0") {
 		options += ",host_uso=off,guest_uso4=off,guest_uso6=off"
 	}
 	return options

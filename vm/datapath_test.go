@@ -4,23 +4,22 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/vm/cpu"
-	"vmctl/vm/offer"
+	"vmctl/vm/host"
 )
 
 func TestAccelerated(t *testing.T) {
-	modern := offer.QEMU{Vhost: true, KVM: cpu.Support{Vendor: "GenuineIntel"}}
-	bare := offer.QEMU{KVM: modern.KVM}
+	modern := host.QEMU{Vhost: true, KVM: host.Support{Vendor: "GenuineIntel"}}
+	bare := host.QEMU{KVM: modern.KVM}
 	const queues, vhost = "num-queues=4", "vhost=on,queues=4"
 	for name, test := range map[string]struct {
-		peer   offer.QEMU
+		peer   host.QEMU
 		change func(*Spec)
 		want   []string
 	}{
 		"everything":           {modern, nil, []string{queues, vhost}},
 		"many SynICs":          {modern, func(s *Spec) { s.CPU, s.MaxCPUs = "max,hv-synic", 32 }, []string{queues}},
 		"a peer without vhost": {bare, nil, []string{queues}},
-		"a peer of 74ae0454":   {offer.QEMU{}, nil, nil},
+		"a peer of 74ae0454":   {host.QEMU{}, nil, nil},
 		"ft":                   {modern, func(s *Spec) { s.Protection.Level = ProtectFT }, nil},
 		"emulation":            {modern, func(s *Spec) { s.Accel = AccelTCG }, nil},
 		"the user's choice":    {modern, func(s *Spec) { s.Vhost, s.Queues = new(false), 1 }, nil},

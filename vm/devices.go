@@ -8,10 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/vm/cpu"
-	"vmctl/vm/firmware"
+	"vmctl/vm/host"
 	"vmctl/vm/qmp"
-	"vmctl/vm/video"
 )
 
 // ErrState: QEMU does not take a guest's state.
@@ -20,10 +18,10 @@ var ErrState = errors.New("load the device state")
 // devices is what the state of a machine's devices is saved through again and again.
 type devices struct {
 	mu    sync.Mutex
-	file  *qmp.StateFile  // nil before the first time
-	flash *firmware.Flash // the same, and without UEFI
-	cpuid cpu.CPUID       // empty before the first time
-	synic cpu.SynIC
+	file  *qmp.StateFile // nil before the first time
+	flash *Flash         // the same, and without UEFI
+	cpuid host.CPUID     // empty before the first time
+	synic host.SynIC
 }
 
 // SaveDevices returns the state of the devices. The guest must stand still.
@@ -80,25 +78,25 @@ func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) err
 		return err
 	}
 	for block, page := range a.SynIC {
-		if state, err = video.InsertBeginning(state, block, page); err != nil {
+		if state, err = InsertBeginning(state, block, page); err != nil {
 			return fmt.Errorf("%w: %w", ErrState, err)
 		}
 	}
 	if m.Spec().Firmware == FirmwareUEFI {
-		devices, variables, err := firmware.Split(state)
+		devices, variables, err := Split(state)
 		if err == nil {
-			state, err = video.InsertBeginning(devices, firmware.Block, variables)
+			state, err = InsertBeginning(devices, Block, variables)
 		}
 		if err != nil {
 			return fmt.Errorf("%w: %w", ErrState, err)
 		}
 	}
 	if size := int64(m.Spec().VideoMemory()); size != 0 {
-		content, err := video.Read(ram, int64(m.Spec().RAM()), size)
+		content, err := Read(ram, int64(m.Spec().RAM()), size)
 		if err != nil {
 			return err
 		}
-		if state, err = video.Insert(state, videoBlock, content); err != nil {
+		if state, err = Insert(state, videoBlock, content); err != nil {
 			return fmt.Errorf("%w: %w", ErrState, err)
 		}
 	}

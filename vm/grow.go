@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"vmctl/vm/blocks"
 	"vmctl/vm/disk"
 )
 
@@ -64,7 +63,7 @@ func GrowStopped(ctx context.Context, h Host, d Disk, file DiskFile, size int64)
 
 // DiskSizes are the sizes of the disks as the guest sees them, in the spec's order.
 func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
-	_, sizes, err := blocks.Of(ctx, m.monitor, m.Spec().diskNumbers()...)
+	_, sizes, err := Of(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
 		return nil, fmt.Errorf("ask for the sizes of the disks: %w", err)
 	}
@@ -79,7 +78,7 @@ func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 // GrowDisk makes a disk of the running guest larger, durably; file is where it is.
 // QEMU refuses that for a disk with a mirror.
 func (m *Machine) GrowDisk(ctx context.Context, i int, file DiskFile, size int64) error {
-	nodes, now, err := blocks.Of(ctx, m.monitor, m.Spec().diskNumbers()...)
+	nodes, now, err := Of(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
 		return err
 	}

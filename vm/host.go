@@ -9,8 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/vm/cpu"
-	"vmctl/vm/offer"
+	"vmctl/vm/host"
 )
 
 // Host is what this host offers to guests.
@@ -24,8 +23,8 @@ type Host struct {
 	PhysBits int
 	// Offers says what this QEMU has; nil: nothing is known of it. Peer is what that of
 	// the other host has, for a guest that is to be protected there.
-	Offers *offer.Asker
-	Peer   offer.QEMU
+	Offers *host.Asker
+	Peer   host.QEMU
 	// Paired is set if there is another host, even if nothing is known of it.
 	Paired bool
 
@@ -65,7 +64,7 @@ func firstFile(paths []string) string {
 // decide the accelerator: accel is what the caller found to work. The error
 // names everything that is missing; the Host is filled as far as possible.
 func FindHost(accel string) (Host, error) {
-	h := Host{Accel: accel, CPUs: runtime.NumCPU(), PhysBits: cpu.HostPhysBits()}
+	h := Host{Accel: accel, CPUs: runtime.NumCPU(), PhysBits: host.HostPhysBits()}
 	var missing []error
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
@@ -92,7 +91,7 @@ func FindHost(accel string) (Host, error) {
 		}
 	}
 	if h.QEMU != "" {
-		h.Offers = offer.New(h.QEMU, allDevices)
+		h.Offers = host.New(h.QEMU, allDevices)
 	}
 	h.ScreenROM = firstFile(screenROMs)
 	if h.Firmware = firstFile(firmwares); h.Firmware == "" {

@@ -6,9 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-
-	"vmctl/vm/forward"
-	"vmctl/vm/tpm"
 )
 
 // ErrLacks: this host lacks something that the guest needs and that is not the guest's
@@ -25,7 +22,7 @@ func (p Platform) Lacks(s Spec) error {
 		}
 	}
 	if s.HasTPM() {
-		if err := tpm.Check(); err != nil {
+		if err := TpmCheck(); err != nil {
 			lacks = append(lacks, err)
 		}
 	}
@@ -38,7 +35,7 @@ func (p Platform) Lacks(s Spec) error {
 			err = p.Network.CheckTap(s.TapName(i))
 		}
 		for _, text := range nic.Forward {
-			err = errors.Join(err, forward.Check(text))
+			err = errors.Join(err, Check(text))
 		}
 		if err != nil {
 			lacks = append(lacks, fmt.Errorf("nic %d: %w", i, err))

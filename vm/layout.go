@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-
-	"vmctl/vm/tpm"
 )
 
 // Layout is where a guest's files are on this host.
@@ -79,7 +77,7 @@ func (l Layout) Seed() string { return filepath.Join(l.Runtime, "seed.iso") }
 func (l Layout) TPMSocket() string { return filepath.Join(l.Runtime, "tpm.sock") }
 
 // TPM is where that has its files.
-func (l Layout) TPM() tpm.Dir { return tpm.Dir(filepath.Join(l.State, "tpm")) }
+func (l Layout) TPM() Dir { return Dir(filepath.Join(l.State, "tpm")) }
 
 // Backing is where disks whose content is still elsewhere read what they lack.
 func (l Layout) Backing() string { return filepath.Join(l.Runtime, "base.sock") }

@@ -9,9 +9,7 @@ import (
 	"time"
 
 	"vmctl/vm/disk"
-	"vmctl/vm/feed"
-	"vmctl/vm/jail"
-	"vmctl/vm/life"
+	"vmctl/vm/guard"
 )
 
 const (
@@ -39,7 +37,7 @@ type Machine struct {
 	devices  devices
 	screen   screen
 
-	feed      feed.Feed[Event]
+	feed      Feed[Event]
 	exclusive chan struct{} // holds a token while nobody changes the run state
 	failed    atomic.Value  // ExitReason for which the guest was given up; none: nil
 	requested chan struct{} // closed once somebody here asked for the end
@@ -68,7 +66,7 @@ func Found(p Platform, s Spec, l Layout, warden Guard) *Machine {
 
 // join speaks to QEMU, and follows it from here on.
 func (m *Machine) join(ctx context.Context, monitor Monitor) error {
-	m.monitor = confined{monitor, &jail.Door{PID: m.guard.PID(), Lent: func(path string) (disk.Needs, bool, error) { return lent(m.Spec(), path) }}}
+	m.monitor = confined{monitor, &guard.Door{PID: m.guard.PID(), Lent: func(path string) (disk.Needs, bool, error) { return lent(m.Spec(), path) }}}
 	// Events first, so that no change after the state was read is missed.
 	events, cancel := monitor.Events()
 	state, err := m.query(ctx)
@@ -77,7 +75,7 @@ func (m *Machine) join(ctx context.Context, monitor Monitor) error {
 		err = errors.Join(err, monitor.Close())
 		select {
 		case <-m.guard.Done():
-			return &endedError{life.Ending{}.ExitOf(m.guard)}
+			return &endedError{Ending{}.ExitOf(m.guard)}
 		default:
 			return err
 		}
@@ -85,7 +83,7 @@ func (m *Machine) join(ctx context.Context, monitor Monitor) error {
 	if m.Spec().Firmware == FirmwareUEFI {
 		_, _ = Board{m}.flash(ctx) // a pause may find the guest writing to it, and is the next try
 	}
-	w := watcher{machine: m, events: events, tracker: life.Tracker{State: state, Reported: state}}
+	w := watcher{machine: m, events: events, tracker: Tracker{State: state, Reported: state}}
 	w.tracker.Ending.Panicked = state == StatePanicked
 	w.tracker.IOError = state == StateIOError
 	w.tracker.Ending.DiskError = state == StateIOError

@@ -74,7 +74,7 @@ func mustState(t *testing.T, g *Machine, want RunState) {
 
 func mustEvent(t *testing.T, events <-chan Event, kind EventKind) Event {
 	t.Helper()
-	late := time.After(patience)
+	late := time.After(vmPatience)
 	for {
 		select {
 		case e, ok := <-events:
@@ -140,7 +140,7 @@ func testGuestLife(t *testing.T, p Platform) {
 	if err := g.Pause(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	how, err := g.Shutdown(t.Context(), patience)
+	how, err := g.Shutdown(t.Context(), vmPatience)
 	if err != nil || how != EndedByGuest {
 		t.Errorf("shutdown: %v, %v", how, err)
 	}
@@ -152,7 +152,7 @@ func testGuestLife(t *testing.T, p Platform) {
 		t.Error("an event after the last")
 	}
 	mustState(t, g, StateStopped)
-	if how, err := g.Shutdown(t.Context(), patience); err != nil || how != EndedAlready {
+	if how, err := g.Shutdown(t.Context(), vmPatience); err != nil || how != EndedAlready {
 		t.Errorf("second shutdown: %v, %v", how, err)
 	}
 	if err := g.Pause(t.Context()); !errors.Is(err, ErrStopped) {
@@ -221,7 +221,7 @@ func TestGuestEnds(t *testing.T) {
 			test.end(t, g)
 			select {
 			case <-g.Done():
-			case <-time.After(patience):
+			case <-time.After(vmPatience):
 				t.Fatal("the guest did not end")
 			}
 			if exit := g.Exit(); exit.Reason != test.want {

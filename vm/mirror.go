@@ -3,13 +3,12 @@ package vm
 import (
 	"context"
 
-	"vmctl/vm/blocks"
 	"vmctl/vm/qmp"
 )
 
 // Mirror makes the machine's. Nothing is asked of QEMU yet.
-func (m *Machine) Mirror(target, export string) *blocks.Mirror {
-	mirror := &blocks.Mirror{Monitor: lateMonitor{m}, Target: target, Export: export, Numbers: m.Spec().diskNumbers()}
+func (m *Machine) Mirror(target, export string) *Mirror {
+	mirror := &Mirror{Monitor: lateMonitor{m}, Target: target, Export: export, Numbers: m.Spec().diskNumbers()}
 	for _, d := range m.Spec().Disks {
 		mirror.Disks = append(mirror.Disks, d.Name)
 	}
@@ -18,12 +17,12 @@ func (m *Machine) Mirror(target, export string) *blocks.Mirror {
 
 // Tracking returns the dirty bitmaps and the activity log filters of the machine's disks. Nothing
 // is asked of QEMU yet.
-func (m *Machine) Tracking(intent, export string) *blocks.Tracking {
+func (m *Machine) Tracking(intent, export string) *Tracking {
 	return m.tracking(lateMonitor{m}, intent, export)
 }
 
-func (m *Machine) tracking(monitor qmp.Executor, intent, export string) *blocks.Tracking {
-	t := &blocks.Tracking{Monitor: monitor, Intent: intent, Export: export, Disks: m.Views()}
+func (m *Machine) tracking(monitor qmp.Executor, intent, export string) *Tracking {
+	t := &Tracking{Monitor: monitor, Intent: intent, Export: export, Disks: m.Views()}
 	for i := range t.Disks {
 		t.Disks[i].Monitor = monitor
 	}

@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"strings"
 
-	"vmctl/vm/cpu"
+	"vmctl/vm/host"
 )
 
 // cpuTarget returns the hosts whose CPUs a guest with this accelerator must fit.
-func (h Host) cpuTarget(accel string) cpu.Target {
-	t := cpu.Target{Hosts: []cpu.Support{h.offer().CPU(accel)}, KVM: accel == AccelKVM}
+func (h Host) cpuTarget(accel string) host.Target {
+	t := host.Target{Hosts: []host.Support{h.offer().CPU(accel)}, KVM: accel == AccelKVM}
 	if h.Paired {
 		t.Hosts = append(t.Hosts, h.Peer.CPU(accel))
 	}
@@ -45,14 +45,14 @@ func (s Spec) cpuArgument(h Host) string {
 	if s.Accel != AccelKVM {
 		return s.CPU
 	}
-	return cpu.WithPhysBits(s.CPU, h.PhysBits)
+	return host.WithPhysBits(s.CPU, h.PhysBits)
 }
 
 // CheckCPULevel returns a *SpecError if a host that may run the guest lacks features of its CPU
 // level. QEMU would only warn, and boot the guest without them.
 func (s Spec) CheckCPULevel(h Host) error {
 	var f findings
-	check := func(support cpu.Support, where string) {
+	check := func(support host.Support, where string) {
 		if missing := support.Missing(s.CPU); len(missing) > 0 {
 			f.add("cpu: %s supports only %s with accel %s, and lacks %s; use that level or auto, without these flags", where, support.Level(), s.Accel, strings.Join(missing, ", "))
 		}
@@ -74,7 +74,7 @@ func (s Spec) CPUWarning(h Host) string {
 		return ""
 	case !t.Known():
 		return fmt.Sprintf("%s gets the CPU %s and no mitigation flags, because a node has not reported its CPU: it is unreachable, lacks KVM or runs an earlier vmctl. "+
-			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, cpu.Describe(model))
+			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, host.Describe(model))
 	case t.MixesVendors():
 		return fmt.Sprintf("the nodes' CPUs are of different vendors, so %s sees one vendor on both. Do not load ptp_kvm in it; see docs/cpu.md", s.Name)
 	}
@@ -85,7 +85,7 @@ func (s Spec) CPUWarning(h Host) string {
 // The baseline in its place could keep an existing guest from booting.
 func (s Spec) CheckAutoCPU(h Host) error {
 	var f findings
-	if cpu.IsAuto(s.CPU) && !h.cpuTarget(s.Accel).Known() {
+	if host.IsAuto(s.CPU) && !h.cpuTarget(s.Accel).Known() {
 		f.add("cpu auto: a node has not reported its CPU, because it is unreachable, lacks KVM or runs an earlier vmctl; try again later, or name a level such as x86-64-v3")
 	}
 	return f.err(s.Name)

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/vm/cpu"
+	"vmctl/vm/host"
 )
 
 // A peer that has not reported its CPU never costs a guest its level in silence.
@@ -16,14 +16,14 @@ func TestCPUWithUnknownPeer(t *testing.T) {
 			t.Errorf("cpu %q: warning %q, error %v", model, text, s.CheckAutoCPU(h))
 		}
 	}
-	if s := (Spec{Accel: AccelKVM, CPU: cpu.Baseline}); s.CPUWarning(h) != "" || s.CheckAutoCPU(h) != nil {
+	if s := (Spec{Accel: AccelKVM, CPU: host.Baseline}); s.CPUWarning(h) != "" || s.CheckAutoCPU(h) != nil {
 		t.Errorf("a stored model: warning %q, error %v", s.CPUWarning(h), s.CheckAutoCPU(h))
 	}
 }
 
 func TestCPULevelOfPeer(t *testing.T) {
 	h := Host{Paired: true}
-	h.Peer.TCG = cpu.Support{Vendor: "AuthenticAMD"}
+	h.Peer.TCG = host.Support{Vendor: "AuthenticAMD"}
 	s := Spec{Name: "db", CPU: "x86-64-v3"}.Defaults(h)
 	if err := s.CheckCPULevel(h); err != nil {
 		t.Errorf("an unprotected guest: %v", err)
@@ -36,7 +36,7 @@ func TestCPULevelOfPeer(t *testing.T) {
 
 // Windows guests of 74ae0454 keep their CPU, whether or not it has enlightenments.
 func TestStoredWindowsCPU(t *testing.T) {
-	for _, model := range []string{"Haswell", cpu.Baseline + ",hv-relaxed,hv-vapic,hv-time,hv-spinlocks=0x1fff"} {
+	for _, model := range []string{"Haswell", host.Baseline + ",hv-relaxed,hv-vapic,hv-time,hv-spinlocks=0x1fff"} {
 		if got := (Spec{OS: OSWindows, Accel: AccelKVM, CPU: model}).Defaults(Host{}).CPU; got != model {
 			t.Errorf("%q became %q", model, got)
 		}

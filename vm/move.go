@@ -3,16 +3,15 @@ package vm
 import (
 	"context"
 
-	"vmctl/vm/blocks"
 	"vmctl/vm/qmp"
 )
 
 // ErrClosed says that a machine is gone, or that this agent has let go of it.
 var ErrClosed = qmp.ErrClosed
 
-func (m *Machine) disk(i int) blocks.Disk {
+func (m *Machine) disk(i int) BlocksDisk {
 	d := m.Spec().Disks[i]
-	return blocks.Disk{Monitor: m.monitor, Number: m.Spec().DiskNumber(i), Name: d.Name, Preallocated: d.Preallocate, Device: m.Spec().DiskDevice(i), Limits: m.Spec().Limits}
+	return BlocksDisk{Monitor: m.monitor, Number: m.Spec().DiskNumber(i), Name: d.Name, Preallocated: d.Preallocate, Device: m.Spec().DiskDevice(i), Limits: m.Spec().Limits}
 }
 
 // CopyDisk copies a disk of the running guest to a file that is there, empty and as large,
@@ -25,7 +24,7 @@ func (m *Machine) CopyDisk(ctx context.Context, i int, to DiskFile, tell func(do
 // are the disk, durably.
 func (m *Machine) FinishDisk(ctx context.Context, i int) error { return m.disk(i).Finish(ctx) }
 
-// FillDisk has a disk take over all that it lacks from what it is based on; see blocks.Disk.
+// FillDisk has a disk take over all that it lacks from what it is based on; see blocks.BlocksDisk.
 func (m *Machine) FillDisk(ctx context.Context, i int, tell func(done, total int64)) error {
 	return m.disk(i).Fill(ctx, tell)
 }

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"vmctl/vm/offer"
+	"vmctl/vm/host"
 )
 
 // The devices of guests.
@@ -23,7 +23,7 @@ var allDevices = []string{deviceDisk, deviceNIC, deviceSerialBus, deviceRNG, dev
 func offered(list []string, name string) bool { return len(list) == 0 || slices.Contains(list, name) }
 
 // offer is what this host's QEMU has, as far as is known.
-func (h Host) offer() offer.QEMU {
+func (h Host) offer() host.QEMU {
 	o, _ := h.Offers.Now() // what is wrong with QEMU, its start says
 	return o
 }
@@ -81,7 +81,7 @@ func (s Spec) Without() (names []string) {
 
 // checkOffer says what of the guest's hardware a QEMU lacks; whose it is is said in
 // the words of "on this host".
-func (s Spec) checkOffer(f *findings, o offer.QEMU, where string) {
+func (s Spec) checkOffer(f *findings, o host.QEMU, where string) {
 	if !offered(o.Machines, s.Machine) {
 		f.add("machine %q: QEMU %s does not have it; it has %s", s.Machine, where, strings.Join(o.Machines, ", "))
 	}

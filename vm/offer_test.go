@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/vm/offer"
+	"vmctl/vm/host"
 )
 
 // What QEMUs answer, as far as it matters: those of RHEL 9 and 10 and one of a time
@@ -74,7 +74,7 @@ func fakeQEMU(t *testing.T, machines, devices string) Host {
 	program := filepath.Join(t.TempDir(), "qemu")
 	writeQEMU(t, program, machines, devices)
 	h := testHost()
-	h.QEMU, h.Offers = program, offer.New(program, allDevices)
+	h.QEMU, h.Offers = program, host.New(program, allDevices)
 	return h
 }
 

@@ -4,10 +4,10 @@ import (
 	"errors"
 	"fmt"
 
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
-const maxSpec = text.MostFile
+const maxSpec = parse.MostFile
 
 // ParseSpec reads a spec file: one YAML document, nothing unknown in it. It
 // fills in nothing and checks no values; that is Defaults and Validate. The
@@ -17,8 +17,8 @@ func ParseSpec(data []byte) (Spec, error) {
 	if len(data) > maxSpec {
 		return Spec{}, &SpecError{Problems: []string{fmt.Sprintf("the file is larger than %v", Size(maxSpec))}}
 	}
-	data = text.UTF8(data)
-	if err := text.Read(data, &s, words); err != nil {
+	data = parse.UTF8(data)
+	if err := parse.Read(data, &s, words); err != nil {
 		return Spec{}, parseError(s.Name, err)
 	}
 	if problems := zeroes(data); problems != nil {
@@ -28,7 +28,7 @@ func ParseSpec(data []byte) (Spec, error) {
 }
 
 // words name the parts of a spec.
-var words = text.Words{
+var words = parse.Words{
 	Parts: map[string]string{
 		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Limits": "limits", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
 	},
@@ -46,7 +46,7 @@ var words = text.Words{
 }
 
 func parseError(name string, err error) error {
-	var problems text.Problems
+	var problems parse.Problems
 	if errors.As(err, &problems) {
 		return &SpecError{Name: name, Problems: problems}
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"vmctl/vm/cpu"
+	"vmctl/vm/host"
 )
 
 // putDisk writes the counting boot sector to a disk of the guest.
@@ -158,7 +158,7 @@ func checkBoot(t *testing.T, s Spec, lines []string) {
 func TestQEMUTakesLargestGuest(t *testing.T) {
 	t.Parallel()
 	h := realHost(t)
-	s := Spec{Name: "big", CPUs: 4, Memory: 32 * MiB, CPU: cpu.Baseline}
+	s := Spec{Name: "big", CPUs: 4, Memory: 32 * MiB, CPU: host.Baseline}
 	for range maxDisks {
 		s.Disks = append(s.Disks, Disk{})
 	}

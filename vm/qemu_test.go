@@ -21,7 +21,7 @@ import (
 // These tests run the generated lines in real QEMU. The guests are the tiny
 // programs of testdata/boot, which count.
 
-const patience = 60 * time.Second // the machine may be busy
+const vmPatience = 60 * time.Second // the machine may be busy
 
 func realHost(t *testing.T) Host {
 	t.Helper()
@@ -102,7 +102,7 @@ func (p *process) kill() {
 
 func (p *process) dial(path string) *textQMP {
 	p.t.Helper()
-	for deadline := time.Now().Add(patience); ; time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(vmPatience); ; time.Sleep(5 * time.Millisecond) {
 		select {
 		case <-p.done:
 			p.t.Fatalf("QEMU ended: %s", p.said())
@@ -194,7 +194,7 @@ func (p *process) awaitState(want string) {
 
 func awaitTrue(t *testing.T, check func() error) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(vmPatience); ; time.Sleep(10 * time.Millisecond) {
 		err := check()
 		if err == nil {
 			return

@@ -5,11 +5,10 @@ import (
 	"fmt"
 
 	"vmctl/vm/disk"
-	"vmctl/vm/image"
 )
 
 // Images are what the disks of a new guest begin with, by the disks' names.
-type Images map[string]image.Image
+type Images map[string]disk.Image
 
 // FindImages looks at the images that the disks of a new guest are copied from, and at
 // the disks that exist.
@@ -18,13 +17,13 @@ func FindImages(ctx context.Context, s Spec, h Host) (Images, error) {
 	for _, d := range s.Disks {
 		switch {
 		case d.Image != "":
-			source, err := image.Inspect(ctx, tool, d.Image)
+			source, err := disk.Inspect(ctx, tool, d.Image)
 			if err != nil {
 				return nil, creating(s, err)
 			}
 			images[d.Name] = source
 		case d.Path != "":
-			existing, err := image.Existing(ctx, tool, d.Path, either(d.Format, FormatRaw))
+			existing, err := disk.Existing(ctx, tool, d.Path, either(d.Format, FormatRaw))
 			if err != nil {
 				return nil, creating(s, err)
 			}

@@ -2,22 +2,20 @@ package vm
 
 import (
 	"context"
-
-	"vmctl/vm/video"
 )
 
 // ErrScreenHidden: the memory of the guest's screen cannot be found at present.
-var ErrScreenHidden = video.ErrHidden
+var ErrScreenHidden = ErrHidden
 
 // screen brings the memory of the guest's screen into the memory file.
-type screen struct{ mirror *video.Mirror } // nil before the first time
+type screen struct{ mirror *VideoMirror } // nil before the first time
 
 // RefreshScreen makes the copy of the screen's memory, behind the guest's RAM in its
 // memory file ram, what that is. The guest must have a screen and stand still, and
 // nobody else refresh it. written hears the file offset of every page that has changed.
 func (m *Machine) RefreshScreen(ctx context.Context, ram string, written func(offset int64)) (err error) {
 	if m.screen.mirror == nil {
-		m.screen.mirror, err = video.Open(ctx, m.monitor, m.guard.PID(), videoDevice, ram, int64(m.Spec().RAM()), int64(m.Spec().VideoMemory()))
+		m.screen.mirror, err = VideoOpen(ctx, m.monitor, m.guard.PID(), videoDevice, ram, int64(m.Spec().RAM()), int64(m.Spec().VideoMemory()))
 		if err != nil {
 			return err
 		}

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"os"
 
-	"vmctl/vm/seed"
+	"vmctl/vm/cloudinit"
 )
 
 // seedArguments are the disk from which cloud-init sets the guest up. It is the last one on the
@@ -26,7 +26,7 @@ func WriteSeed(s Spec, l Layout) (err error) {
 	if s.CloudInit == nil {
 		return nil
 	}
-	of := seed.Guest{UUID: s.UUID, Name: s.Name}
+	of := cloudinit.Guest{UUID: s.UUID, Name: s.Name}
 	for _, n := range s.NICs {
 		of.MACs = append(of.MACs, n.MAC)
 	}

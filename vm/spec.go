@@ -3,11 +3,9 @@ package vm
 import (
 	"time"
 
-	"vmctl/vm/cdrom"
+	"vmctl/vm/cloudinit"
 	"vmctl/vm/guard"
-	"vmctl/vm/limits"
 	"vmctl/vm/network"
-	"vmctl/vm/seed"
 )
 
 // Spec is what the user asked for, in the words of the command line and of the
@@ -32,25 +30,25 @@ type Spec struct {
 	Initrd string `yaml:"initrd,omitempty" json:"initrd,omitempty" msgpack:"initrd,omitempty"`
 	Append string `yaml:"append,omitempty" json:"append,omitempty" msgpack:"append,omitempty"`
 	// CloudInit is what the guest is told when it boots; nil: it has no disk for that.
-	CloudInit *seed.CloudInit `yaml:"cloud_init,omitempty" json:"cloud_init,omitempty" msgpack:"cloud_init,omitempty"`
+	CloudInit *cloudinit.CloudInit `yaml:"cloud_init,omitempty" json:"cloud_init,omitempty" msgpack:"cloud_init,omitempty"`
 	// Display is the guest's screen: none, or vnc.
 	Display string `yaml:"display,omitempty" json:"display,omitempty" msgpack:"display,omitempty"`
 
 	// OS chooses the defaults of the hardware. It and Firmware are empty for the usual: linux, bios.
-	OS         string        `yaml:"os,omitempty" json:"os,omitempty" msgpack:"os,omitempty"`
-	Firmware   string        `yaml:"firmware,omitempty" json:"firmware,omitempty" msgpack:"firmware,omitempty"`
-	SecureBoot *bool         `yaml:"secure_boot,omitempty" json:"secure_boot,omitempty" msgpack:"secure_boot,omitempty"`
-	TPM        *bool         `yaml:"tpm,omitempty" json:"tpm,omitempty" msgpack:"tpm,omitempty"`
-	Tablet     *bool         `yaml:"tablet,omitempty" json:"tablet,omitempty" msgpack:"tablet,omitempty"`
-	CDROMs     []cdrom.Drive `yaml:"cdroms,omitempty" json:"cdroms,omitempty" msgpack:"cdroms,omitempty"`
+	OS         string  `yaml:"os,omitempty" json:"os,omitempty" msgpack:"os,omitempty"`
+	Firmware   string  `yaml:"firmware,omitempty" json:"firmware,omitempty" msgpack:"firmware,omitempty"`
+	SecureBoot *bool   `yaml:"secure_boot,omitempty" json:"secure_boot,omitempty" msgpack:"secure_boot,omitempty"`
+	TPM        *bool   `yaml:"tpm,omitempty" json:"tpm,omitempty" msgpack:"tpm,omitempty"`
+	Tablet     *bool   `yaml:"tablet,omitempty" json:"tablet,omitempty" msgpack:"tablet,omitempty"`
+	CDROMs     []Drive `yaml:"cdroms,omitempty" json:"cdroms,omitempty" msgpack:"cdroms,omitempty"`
 	// Boot names what is tried first: disks, and "cdrom".
 	Boot []string `yaml:"boot,omitempty" json:"boot,omitempty" msgpack:"boot,omitempty"`
 
 	// Hotplug, MaxCPUs and MaxMemory leave room for what is added while the guest runs.
-	Hotplug   *bool         `yaml:"hotplug,omitempty" json:"hotplug,omitempty" msgpack:"hotplug,omitempty"`
-	MaxCPUs   int           `yaml:"max_cpus,omitempty" json:"max_cpus,omitempty" msgpack:"max_cpus,omitempty"`
-	MaxMemory Size          `yaml:"max_memory,omitempty" json:"max_memory,omitempty" msgpack:"max_memory,omitempty"`
-	Limits    limits.Limits `yaml:"limits,omitempty" json:"limits,omitzero" msgpack:"limits,omitempty"`
+	Hotplug   *bool  `yaml:"hotplug,omitempty" json:"hotplug,omitempty" msgpack:"hotplug,omitempty"`
+	MaxCPUs   int    `yaml:"max_cpus,omitempty" json:"max_cpus,omitempty" msgpack:"max_cpus,omitempty"`
+	MaxMemory Size   `yaml:"max_memory,omitempty" json:"max_memory,omitempty" msgpack:"max_memory,omitempty"`
+	Limits    Limits `yaml:"limits,omitempty" json:"limits,omitzero" msgpack:"limits,omitempty"`
 
 	// Queues is the number of queues of each virtio disk, and of queue pairs of each NIC with
 	// vhost-net; 0 is one. Vhost is for virtio NICs on bridges.

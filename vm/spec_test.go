@@ -8,7 +8,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
-	"vmctl/vm/cpu"
+
+	"vmctl/vm/host"
 
 	"github.com/vmihailenco/msgpack/v5"
 	"go.yaml.in/yaml/v3"
@@ -197,10 +198,10 @@ func TestDefaults(t *testing.T) {
 	if a, b := fixed.Defaults(testHost()), fixed.Defaults(testHost()); !reflect.DeepEqual(a, b) {
 		t.Error("defaults of the same UUID differ")
 	}
-	if kvm := (Spec{Accel: AccelAuto}).Defaults(Host{Accel: AccelKVM}); kvm.Accel != AccelKVM || kvm.CPU != cpu.Baseline {
+	if kvm := (Spec{Accel: AccelAuto}).Defaults(Host{Accel: AccelKVM}); kvm.Accel != AccelKVM || kvm.CPU != host.Baseline {
 		t.Errorf("on KVM: accel %s, cpu %s", kvm.Accel, kvm.CPU)
 	}
-	if s.Accel != AccelTCG || s.CPU != cpu.Baseline {
+	if s.Accel != AccelTCG || s.CPU != host.Baseline {
 		t.Errorf("on TCG: accel %s, cpu %s", s.Accel, s.CPU)
 	}
 }

@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"vmctl/vm/guard"
-	"vmctl/vm/jail"
-	"vmctl/vm/life"
 	"vmctl/vm/network"
 	"vmctl/vm/uffd"
 )
@@ -246,7 +244,7 @@ func attachNICs(n Network, s Spec, same bool, undo *undoList) error {
 		default:
 			continue
 		}
-		if err := n.Restrict(s.TapName(i), jail.User(s.UUID), nic.Rules()); err != nil {
+		if err := n.Restrict(s.TapName(i), guard.User(s.UUID), nic.Rules()); err != nil {
 			return fmt.Errorf("nic %d: %w", i, err)
 		}
 	}
@@ -318,7 +316,7 @@ func dialUntilUp(ctx context.Context, p Platform, warden Guard, socket string) (
 		}
 		select {
 		case <-warden.Done():
-			return nil, &endedError{life.Ending{}.ExitOf(warden)}
+			return nil, &endedError{Ending{}.ExitOf(warden)}
 		case <-ctx.Done():
 			return nil, fmt.Errorf("its monitor %s does not answer: %w", filepath.Base(socket), err)
 		case <-retry.C:
@@ -338,7 +336,7 @@ func launchError(err error) error {
 	}
 	var gone *guard.GoneError
 	if errors.As(err, &gone) && gone.Record != nil {
-		return fmt.Errorf("%w: %s", errLaunch, life.Ending{}.Exit(gone.Record))
+		return fmt.Errorf("%w: %s", errLaunch, Ending{}.Exit(gone.Record))
 	}
 	return fmt.Errorf("%w: %w", errLaunch, err)
 }

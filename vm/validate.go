@@ -10,7 +10,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"vmctl/vm/offer"
+	"vmctl/vm/host"
 )
 
 var (
@@ -111,7 +111,7 @@ func (s Spec) checkMachine(f *findings, h Host) {
 	}
 	// The fixed PCI addresses are those of a q35. An unversioned name means
 	// another machine on every version of QEMU.
-	if !offer.Machine.MatchString(s.Machine) {
+	if !host.Machine.MatchString(s.Machine) {
 		f.add("machine %q: use a versioned q35 such as %s", s.Machine, h.machine())
 	} else {
 		s.checkOffer(f, h.offer(), "on this host")

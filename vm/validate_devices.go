@@ -10,11 +10,7 @@ import (
 	"regexp"
 	"strings"
 
-	"vmctl/vm/cdrom"
-	"vmctl/vm/firmware"
-	"vmctl/vm/forward"
 	"vmctl/vm/network"
-	"vmctl/vm/tpm"
 )
 
 var (
@@ -88,7 +84,7 @@ func (s Spec) checkNICs(f *findings) {
 		}
 		taps[n.Tap] = true
 		for _, text := range n.Forward {
-			port, err := forward.Parse(text)
+			port, err := Parse(text)
 			if err != nil {
 				f.add("nic %d: %v", i, err)
 				continue
@@ -134,16 +130,16 @@ func (s Spec) checkFiles(f *findings) {
 	checkFile(f, "kernel", s.Kernel)
 	checkFile(f, "initrd", s.Initrd)
 	for _, d := range s.CDROMs {
-		if _, err := cdrom.Check(d.Image); d.Image != "" && err != nil {
+		if _, err := CdromCheck(d.Image); d.Image != "" && err != nil {
 			f.add("cdrom: %v", err)
 		}
 	}
 	if i := s.diskOn(BusFirmware); i >= 0 && s.Disks[i] == (Disk{Name: BusFirmware, Bus: BusFirmware, Format: FormatRaw}) { // else it brings its own
-		if _, err := firmware.Find(firmware.Directories, yes(s.SecureBoot)); err != nil {
+		if _, err := Find(Directories, yes(s.SecureBoot)); err != nil {
 			f.add("firmware: %v", err)
 		}
 	}
-	if err := tpm.Check(); s.HasTPM() && err != nil {
+	if err := TpmCheck(); s.HasTPM() && err != nil {
 		f.add("tpm: %v", err)
 	}
 	for _, d := range s.Disks {

@@ -3,7 +3,6 @@ package vm
 import (
 	"time"
 
-	"vmctl/vm/life"
 	"vmctl/vm/qmp"
 )
 
@@ -11,7 +10,7 @@ import (
 type watcher struct {
 	machine *Machine
 	events  <-chan qmp.Event
-	tracker life.Tracker
+	tracker Tracker
 }
 
 func (w *watcher) run() {
@@ -45,7 +44,7 @@ func (w *watcher) run() {
 				w.tracker.Changed()
 				w.publish(Event{Kind: EventRunState, Time: time.Now()})
 			case w.tracker.State != before:
-				settled.Reset(life.Settle)
+				settled.Reset(Settle)
 			}
 		case <-settled.C:
 			if w.tracker.Changed() {

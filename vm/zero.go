@@ -7,7 +7,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 // notZero are the numbers of a spec whose 0 would mean the default, because a
@@ -24,7 +24,7 @@ func number(n float64) string { return strconv.FormatFloat(n, 'g', -1, 64) }
 // zeroes lists the zeroes of a spec, or of a change of one, that cannot be meant.
 func zeroes(data []byte) (problems []string) {
 	var document yaml.Node
-	if text.Unmarshal(data, &document) != nil || len(document.Content) != 1 {
+	if parse.Unmarshal(data, &document) != nil || len(document.Content) != 1 {
 		return nil // the decoder says what is wrong
 	}
 	top := document.Content[0]
@@ -71,7 +71,7 @@ func isZero(value *yaml.Node) bool {
 	if n, err := strconv.ParseFloat(value.Value, 64); err == nil {
 		return n == 0
 	}
-	if span, err := text.Duration(value.Value); err == nil {
+	if span, err := parse.Duration(value.Value); err == nil {
 		return span == 0
 	}
 	size, err := ParseSize(value.Value)

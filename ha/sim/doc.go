@@ -10,4 +10,13 @@
 // and a replication engine with writes and checkpoints.
 //
 // A run is a pure function of its Options: the same seed gives the same run.
+//
+// # Older (files older*.go)
+//
+// This part has the simulator's agents speak as those of the version before leases had
+// a length: they neither say, hear nor store one.
+//
+// # Queue (files queue*.go)
+//
+// This part has what will happen in a simulated world, in its order.
 package sim

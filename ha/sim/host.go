@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/sim/older"
 )
 
 // stepper is a Core or a Witness.
@@ -183,7 +182,7 @@ func (h *host) drain() {
 func (h *host) handle(ev ha.Event) {
 	h.w.stats.Steps++
 	if h.old {
-		ev = older.Event(ev)
+		ev = Event(ev)
 	}
 	list := h.step.Step(h.reading(), ev)
 	if h.w.opt.Log != nil {

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/sim/older"
 )
 
 // network connects every pair of hosts by two one-way links.
@@ -26,7 +25,7 @@ func (w *world) send(from, to *host, m ha.Message) {
 		return
 	}
 	if from.old {
-		m = older.Message(m)
+		m = Message(m)
 	}
 	copies := 1
 	if w.chance(l.twice) {

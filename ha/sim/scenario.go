@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 )
 
 // Scenario is one folder of testdata: what happens, and what must come of it.
@@ -39,7 +39,7 @@ type guestLine struct {
 	on     ha.NodeID
 	level  ha.Level
 	idle   bool // it writes nothing
-	policy recovery.Policy
+	policy scheduler.Policy
 	later  bool // a user creates it in the course of events
 }
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 )
 
 var (
@@ -202,8 +202,8 @@ func (s *Scenario) mode(words []string) (err error) {
 }
 
 func (s *Scenario) guest(words []string) error {
-	g := guestLine{id: ha.GuestID(words[1]), on: ha.NodeID(words[3]), level: ha.LevelResume, policy: recovery.Policy{
-		Action: recovery.Resume, Attempts: 3, Backoff: 5 * time.Second, Failback: recovery.Never,
+	g := guestLine{id: ha.GuestID(words[1]), on: ha.NodeID(words[3]), level: ha.LevelResume, policy: scheduler.Policy{
+		Action: scheduler.Resume, Attempts: 3, Backoff: 5 * time.Second, Failback: scheduler.Never,
 	}}
 	if !slices.Contains(nodeNames, g.on) {
 		return fmt.Errorf("%q is no node", g.on)
@@ -241,9 +241,9 @@ func (g *guestLine) say(word, value string) (err error) {
 	case "attempts":
 		p.Attempts, err = strconv.Atoi(value)
 	case "action":
-		p.Action, err = recovery.How(value), oneOf(value, "resume", "restart", "leave")
+		p.Action, err = scheduler.How(value), oneOf(value, "resume", "restart", "leave")
 	case "failback":
-		p.Failback = recovery.WhenSynced
+		p.Failback = scheduler.WhenSynced
 		p.Settle, err = time.ParseDuration(value)
 	default:
 		err = fmt.Errorf("a guest has no %q", word)

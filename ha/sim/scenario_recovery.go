@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 )
 
 // starter is what a node does around its planner of starts, as long as one
@@ -16,11 +16,11 @@ type starter struct {
 	st      *stage
 	h       *host
 	life    uint64
-	planner *recovery.Planner
+	planner *scheduler.Planner
 	told    map[ha.GuestID]glance
 	looking bool // the agent has just started
-	peer    recovery.Peer
-	health  recovery.Health
+	peer    scheduler.Peer
+	health  scheduler.Health
 	taking  map[ha.GuestID]ha.TakeOver // ordered, and not carried out yet
 	starts  map[ha.GuestID]running     // the last Start, and when it came to run
 	leases  map[ha.GuestID]lease       // the last ones
@@ -33,7 +33,7 @@ type lease struct {
 }
 
 type running struct {
-	recovery.Start
+	scheduler.Start
 	since int64
 }
 
@@ -52,7 +52,7 @@ func (st *stage) starterOf(h *host) *starter {
 	s := st.starters[h.index]
 	if s == nil || s.life != h.life {
 		s = &starter{
-			st: st, h: h, life: h.life, planner: recovery.New(string(h.id), recovery.DefaultTiming()),
+			st: st, h: h, life: h.life, planner: scheduler.New(string(h.id), scheduler.DefaultTiming()),
 			told: map[ha.GuestID]glance{}, taking: map[ha.GuestID]ha.TakeOver{}, starts: map[ha.GuestID]running{}, leases: map[ha.GuestID]lease{}, alarms: map[ha.GuestID][]ha.AlarmKind{},
 		}
 		st.starters[h.index] = s
@@ -74,12 +74,12 @@ func (s *starter) tick() {
 	if s.alive() {
 		s.look()
 		s.around()
-		s.step(recovery.Tick{})
+		s.step(scheduler.Tick{})
 	}
 	s.st.after(starterTick, s.tick)
 }
 
-func (s *starter) step(e recovery.Event) {
+func (s *starter) step(e scheduler.Event) {
 	for _, a := range s.planner.Step(s.h.local(), e) {
 		s.execute(a)
 	}
@@ -93,7 +93,7 @@ func (s *starter) around() {
 	}
 	status := core.Status()
 	heard := status.PeerHeard != 0 && status.Now-status.PeerHeard <= ha.Time(st.w.timing.Window())
-	peer := recovery.Peer{Name: string(other.id), Up: heard, Maintenance: st.upkeep[other]}
+	peer := scheduler.Peer{Name: string(other.id), Up: heard, Maintenance: st.upkeep[other]}
 	if heard && st.w.linked(s.h, other) {
 		peer.Alarm = st.starterOf(other).alarm("")
 		for _, v := range st.w.guests {
@@ -106,7 +106,7 @@ func (s *starter) around() {
 		s.peer = peer
 		s.step(peer)
 	}
-	if health := (recovery.Health{Alarm: s.alarm("")}); health != s.health {
+	if health := (scheduler.Health{Alarm: s.alarm("")}); health != s.health {
 		s.health = health
 		s.step(health)
 	}
@@ -115,7 +115,7 @@ func (s *starter) around() {
 // look tells what has changed about the guests, and what the peer is doing
 // before that: a takeover follows from it.
 func (s *starter) look() {
-	var news []recovery.Event
+	var news []scheduler.Event
 	for _, v := range s.st.w.guests {
 		r, known := s.h.records[v.id]
 		_, told := s.told[v.id]
@@ -127,7 +127,7 @@ func (s *starter) look() {
 			}
 		case told:
 			delete(s.told, v.id)
-			news = append(news, recovery.Gone{ID: v.id})
+			news = append(news, scheduler.Gone{ID: v.id})
 		}
 	}
 	if len(news) > 0 {
@@ -161,9 +161,9 @@ func (s *starter) glance(v *volume, r ha.Record) glance {
 }
 
 // facts is a guest as the planner sees it.
-func (s *starter) facts(v *volume, g glance) recovery.Guest {
+func (s *starter) facts(v *volume, g glance) scheduler.Guest {
 	line := s.st.set.guests[v.index]
-	return recovery.Guest{
+	return scheduler.Guest{
 		ID: v.id, Name: string(v.id), Policy: line.policy, Home: string(line.on), Run: g.rec.Run && !g.rec.Gone,
 		Mine: g.rec.Owner == s.h.id && !g.rec.Gone, Epoch: g.rec.Epoch, Covered: g.rec.Level != ha.LevelNone,
 		Taking: g.taking, Resumable: g.resumable, Running: g.alive, Looking: g.looking, GaveUp: g.gaveUp,
@@ -171,19 +171,19 @@ func (s *starter) facts(v *volume, g glance) recovery.Guest {
 	}
 }
 
-func (s *starter) execute(a recovery.Action) {
+func (s *starter) execute(a scheduler.Action) {
 	st := s.st
 	switch a := a.(type) {
-	case recovery.Start:
+	case scheduler.Start:
 		st.after(startTakes, func() { s.start(a) })
-	case recovery.Remember:
+	case scheduler.Remember:
 		if st.gaveUp[s.h] == nil {
 			st.gaveUp[s.h] = map[ha.GuestID]string{}
 		}
 		st.gaveUp[s.h][a.ID] = a.GaveUp
-	case recovery.GoHome:
+	case scheduler.GoHome:
 		st.handOver("", st.w.volume(a.ID), false, 0, func(r ha.Reply) {
-			done := recovery.WentHome{ID: a.ID}
+			done := scheduler.WentHome{ID: a.ID}
 			if r.Code != ha.OK {
 				done.Err = r.Text
 			}
@@ -191,14 +191,14 @@ func (s *starter) execute(a recovery.Action) {
 				s.step(done)
 			}
 		})
-	case recovery.Alarm:
+	case scheduler.Alarm:
 		name := string(a.Kind) + " " + string(a.ID)
 		st.standing[s.h] = strings.ReplaceAll(st.standing[s.h], name+"\n", "")
 		if a.On {
 			st.standing[s.h] += name + "\n"
 		}
 		st.say(string(s.h.id), "%s", alarmText(ha.Alarm{Kind: ha.AlarmKind(a.Kind), Guest: a.ID, On: a.On, Text: a.Text}))
-	case recovery.Note:
+	case scheduler.Note:
 		st.said[ha.Verdict(a.Word)]++
 		st.say(string(s.h.id), "%s: %s: %s", a.ID, a.Word, a.Text)
 	}

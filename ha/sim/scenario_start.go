@@ -4,11 +4,11 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 )
 
 // start carries a Start out, as soon as the lease allows.
-func (s *starter) start(a recovery.Start) {
+func (s *starter) start(a scheduler.Start) {
 	st, v := s.st, s.st.w.volume(a.ID)
 	r := s.h.records[a.ID]
 	if !s.alive() || v == nil || r.Epoch != a.Epoch || r.Owner != s.h.id || r.Gone {
@@ -16,7 +16,7 @@ func (s *starter) start(a recovery.Start) {
 	}
 	deadline := s.leases[a.ID].deadline
 	if !r.Run {
-		s.step(recovery.Ended{ID: a.ID})
+		s.step(scheduler.Ended{ID: a.ID})
 		return
 	}
 	if deadline <= s.h.local() {
@@ -24,13 +24,13 @@ func (s *starter) start(a recovery.Start) {
 		return
 	}
 	taking, isTaking := s.taking[a.ID]
-	if isTaking && a.How == recovery.Restart {
+	if isTaking && a.How == scheduler.Restart {
 		taking.Level = ha.LevelRestart
 	}
 	if fault := st.fault(s.h, v, a.How); fault != "" {
 		st.after(failTakes, func() {
 			if s.alive() {
-				s.step(recovery.Failed{ID: a.ID, How: a.How, Reason: fault})
+				s.step(scheduler.Failed{ID: a.ID, How: a.How, Reason: fault})
 			}
 		})
 		return
@@ -80,21 +80,21 @@ func (st *stage) died(h *host, v *volume, why string) {
 	}
 	last := s.starts[v.id]
 	st.observe()
-	if last.FailedBy(time.Duration(st.w.now-last.since), recovery.DefaultTiming()) {
+	if last.FailedBy(time.Duration(st.w.now-last.since), scheduler.DefaultTiming()) {
 		s.look()
-		s.step(recovery.Failed{ID: v.id, How: last.How, Reason: why})
+		s.step(scheduler.Failed{ID: v.id, How: last.How, Reason: why})
 		return
 	}
 	st.after(restartWait, func() {
 		if s.alive() {
-			s.step(recovery.Ended{ID: v.id})
+			s.step(scheduler.Ended{ID: v.id})
 		}
 	})
 }
 
 // fault says why a start fails, if it does.
-func (st *stage) fault(h *host, v *volume, how recovery.How) string {
-	if text := st.broken[v.id]; text != "" && (st.brokenOn[v.id] == "" || st.brokenOn[v.id] == h.id) && (how == recovery.Resume || !st.resumeOnly[v.id]) {
+func (st *stage) fault(h *host, v *volume, how scheduler.How) string {
+	if text := st.broken[v.id]; text != "" && (st.brokenOn[v.id] == "" || st.brokenOn[v.id] == h.id) && (how == scheduler.Resume || !st.resumeOnly[v.id]) {
 		return text
 	}
 	return ""

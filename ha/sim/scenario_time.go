@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 )
 
 // moment is when a line of a script happens.
@@ -56,7 +56,7 @@ func when(words []string) (m moment, rest []string, timed bool, err error) {
 func waitable(v ha.Verdict) bool {
 	switch v {
 	case ha.Asking, ha.Claiming, ha.Granted, ha.TookOver, ha.HandedOut, ha.Fencing, ha.Yielded, ha.Promoted,
-		ha.Verdict(recovery.HomeGoes):
+		ha.Verdict(scheduler.HomeGoes):
 		return true
 	}
 	return false

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 )
 
 var guestVerbs = []verb{
@@ -55,7 +55,7 @@ var userVerbs = []verb{
 		v := st.w.volume(a.guests[0])
 		if h, bad := st.ownerFor(v); bad == "" {
 			if s := st.starterOf(h); s != nil {
-				s.step(recovery.Ordered{ID: v.id})
+				s.step(scheduler.Ordered{ID: v.id})
 			}
 		}
 		st.order("start", v, func(id uint64) ha.Event { return ha.SetRun{ID: id, Guest: v.id, Run: true} }, nil)

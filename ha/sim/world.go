@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/sim/queue"
 )
 
 // Options describe one run.
@@ -64,7 +63,7 @@ type world struct {
 	rng      *rand.Rand
 	timing   ha.Timing
 	now      int64
-	queue    queue.Queue
+	queue    Queue
 	serial   uint64
 	hosts    []*host // 0, 1: nodes; the rest: witnesses
 	net      network
@@ -139,7 +138,7 @@ func (w *world) between(lo, hi time.Duration) int64 {
 
 func (w *world) after(d int64, run func()) {
 	w.serial++
-	w.queue.Push(queue.Entry{At: w.now + d, Serial: w.serial, Run: run})
+	w.queue.Push(Entry{At: w.now + d, Serial: w.serial, Run: run})
 }
 
 // until plays the queue up to a time or the first violation.

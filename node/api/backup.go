@@ -4,7 +4,7 @@ import (
 	"context"
 	"net/http"
 
-	"vmctl/snapshot/retention"
+	"vmctl/snapshot/schedule"
 )
 
 // BackupPlace is where backups are kept.
@@ -40,7 +40,7 @@ type BackupPlan struct {
 
 // BackupKeep says how many backups of a guest stay: the last ones, and the last one of each of
 // the last hours, days, weeks, months and years. -1 is no bound. Without any all stay.
-type BackupKeep = retention.Policy
+type BackupKeep = schedule.Policy
 
 // MostCA is the limit on the size of a bucket's CA certificates, which both nodes store.
 const MostCA = 64 << 10

@@ -6,8 +6,8 @@ import (
 	"net/http"
 	"net/url"
 
+	"vmctl/vm/parse"
 	"vmctl/vm/redact"
-	"vmctl/vm/text"
 )
 
 // callerHeader carries a Caller. An agent believes it from its own console and from its peer;
@@ -51,5 +51,5 @@ func ClaimedCaller(header http.Header) Caller {
 // MarshalJSON keeps secrets out of every error that an agent sends, and bounds its length.
 func (e *Error) MarshalJSON() ([]byte, error) {
 	type plain Error
-	return json.Marshal(plain{e.Code, text.Shorten(redact.Text(e.Message), maxMessage), text.Shorten(redact.Text(e.Hint), maxMessage)})
+	return json.Marshal(plain{e.Code, parse.Shorten(redact.Text(e.Message), maxMessage), parse.Shorten(redact.Text(e.Hint), maxMessage)})
 }

@@ -8,12 +8,12 @@ import (
 	"net/url"
 
 	"vmctl/vm"
-	"vmctl/vm/tune"
+	"vmctl/vm/convert"
 )
 
 // Tuned is what was done in a guest.
 type Tuned struct {
-	Steps []tune.Step `json:"steps"`
+	Steps []convert.Step `json:"steps"`
 }
 
 // Fitter gives guests disks and cards, and takes them away; the guests may run.

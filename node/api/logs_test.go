@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"vmctl/vm/logfile"
+	"vmctl/vm"
 )
 
 func TestLogs(t *testing.T) {
@@ -45,7 +45,7 @@ func TestLogs(t *testing.T) {
 	add("two\n")
 	expect(t, followed, "two\n")
 	// What has become too long begins again.
-	if err := logfile.KeepShort(f.log, 1); err != nil {
+	if err := vm.KeepShort(f.log, 1); err != nil {
 		t.Fatal(err)
 	}
 	add("three\n")

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"vmctl/vm"
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 // maxBody bounds what a request may send: a spec is a few kilobytes.
@@ -335,7 +335,7 @@ func readJSON(r *http.Request, v any) error {
 	if err != nil {
 		return err
 	}
-	if err := text.CheckSize(body); err != nil {
+	if err := parse.CheckSize(body); err != nil {
 		return Errorf(Usage, "read the request: %v", err)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(body))

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/vm/logfile"
+	"vmctl/vm"
 )
 
 // consoleProtocol names the raw byte stream a console request upgrades to.
@@ -104,7 +104,7 @@ func (b *Backend) logs(w http.ResponseWriter, r *http.Request) {
 	}
 	defer file.Close()
 	w.Header().Set("Content-Type", "application/octet-stream")
-	if older, err := os.Open(logfile.Older(path)); err == nil {
+	if older, err := os.Open(vm.Older(path)); err == nil {
 		_, err = io.Copy(w, older)
 		if errors.Join(err, older.Close()) != nil {
 			return

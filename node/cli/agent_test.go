@@ -19,7 +19,6 @@ import (
 
 	"vmctl/ha/golden"
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 	"vmctl/vm"
 )
 
@@ -314,7 +313,7 @@ func TestInterrupted(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer keep.Close()
-	for line, want := range map[string]int{"vm ls": talk.Interrupted, "vm create -f -": talk.Interrupted, "vm stop web": talk.Interrupted, "vm console web": talk.Interrupted, "events -f": 0} {
+	for line, want := range map[string]int{"vm ls": Interrupted, "vm create -f -": Interrupted, "vm stop web": Interrupted, "vm console web": Interrupted, "events -f": 0} {
 		done := make(chan int, 1)
 		go func() { done <- Main(append([]string{"vmctl"}, words(line)...), pipe, io.Discard, io.Discard) }()
 		if line == "vm console web" {

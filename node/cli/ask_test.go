@@ -13,12 +13,10 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"vmctl/node/cli/talk"
 )
 
-// terminal gives both ends of one: what a person has, and what a program has.
-func terminal(t *testing.T) (person, program *os.File) {
+// cliTerminal gives both ends of one: what a person has, and what a program has.
+func cliTerminal(t *testing.T) (person, program *os.File) {
 	t.Helper()
 	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
@@ -52,7 +50,7 @@ func TestCtrlCAsks(t *testing.T) {
 	caught := make(chan os.Signal, 10) // the test itself is not to end
 	signal.Notify(caught, os.Interrupt)
 	defer signal.Stop(caught)
-	person, program := terminal(t)
+	person, program := cliTerminal(t)
 	done := make(chan int, 1)
 	go func() { done <- Main([]string{"vmctl", "migrate", "web"}, program, io.Discard, program) }()
 	from := bufio.NewReader(person)
@@ -75,7 +73,7 @@ func TestCtrlCAsks(t *testing.T) {
 		until(then)
 	}
 	<-ended
-	if code := <-done; code != talk.Interrupted {
+	if code := <-done; code != Interrupted {
 		t.Errorf("exit code %d", code)
 	}
 }
@@ -102,7 +100,7 @@ func TestQuestionStays(t *testing.T) {
 		fmt.Fprintln(w, `{"vm":"web","phase":"commitment","warnings":["slowed"]}`)
 		fmt.Fprintln(w, `{"vm":"web","phase":"done","warnings":["slowed"]}`)
 	}), nil)
-	person, program := terminal(t)
+	person, program := cliTerminal(t)
 	done := make(chan int, 1)
 	go func() { done <- Main([]string{"vmctl", "migrate", "web"}, program, program, program) }()
 	from := bufio.NewReader(person)

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/backups"
 )
 
 // TestBucketNeedsAnAccessKey, and a file with one is read as others write it.
@@ -39,21 +38,21 @@ func TestBucketNeedsAnAccessKey(t *testing.T) {
 // TestKeyFile is for its owner alone, and never written over.
 func TestKeyFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "key")
-	if err := backups.WriteKey(path, "secret"); err != nil {
+	if err := WriteKey(path, "secret"); err != nil {
 		t.Fatal(err)
 	}
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v, %v", info.Mode(), err)
 	}
-	if err := backups.WriteKey(path, "other"); err == nil {
+	if err := WriteKey(path, "other"); err == nil {
 		t.Error("a key was written over")
 	}
 }
 
 func TestKeepText(t *testing.T) {
 	for want, keep := range map[string]api.BackupKeep{"all": {}, "3 last, all weekly": {Last: 3, Weekly: -1}} {
-		if got := backups.Keep(keep); got != want {
+		if got := Keep(keep); got != want {
 			t.Errorf("%+v: %s, not %s", keep, got, want)
 		}
 	}

@@ -8,16 +8,6 @@ import (
 	"syscall"
 
 	"github.com/urfave/cli/v2"
-
-	"vmctl/node/cli/backups"
-	"vmctl/node/cli/balance"
-	"vmctl/node/cli/console"
-	"vmctl/node/cli/exports"
-	"vmctl/node/cli/images"
-	"vmctl/node/cli/order"
-	"vmctl/node/cli/snapshots"
-	"vmctl/node/cli/talk"
-	"vmctl/node/cli/top"
 )
 
 // version is set by the linker.
@@ -36,13 +26,13 @@ func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
-	stdout, stderr = talk.Protect(stdout, false), talk.Protect(stderr, true)
+	stdout, stderr = Protect(stdout, false), Protect(stderr, true)
 	app := newApp(stdin, stdout, stderr)
-	words, err := order.Arrange(app, args)
+	words, err := Arrange(app, args)
 	if err == nil {
 		err = app.RunContext(ctx, words)
 	}
-	return talk.Report(talk.WithoutSecrets(err, args), stderr)
+	return Report(WithoutSecrets(err, args), stderr)
 }
 
 func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
@@ -62,9 +52,9 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 			&cli.StringFlag{Name: "output", Value: "table", EnvVars: []string{"VMCTL_OUTPUT"}, Usage: "print results in this `FORMAT`: table or json"},
 		},
 		Before: checkOutput,
-		Commands: talk.Alike([]*cli.Command{
-			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshots.Command(), backups.Command(), exports.Export(), exports.Import(), images.Command(), migrateCommand(), haCommand(), ftCommand(),
-			eventsCommand(), statusCommand(), top.Command(), balance.Command(), console.Command(), doctorCommand(), guardCommand(), porterCommand(), exports.Sender(), watchdogCommand(),
+		Commands: Alike([]*cli.Command{
+			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), SnapshotsCommand(), Command(), Export(), Import(), ImagesCommand(), migrateCommand(), haCommand(), ftCommand(),
+			eventsCommand(), statusCommand(), TopCommand(), BalanceCommand(), ConsoleCommand(), doctorCommand(), guardCommand(), porterCommand(), Sender(), watchdogCommand(),
 		}),
 		Reader:                 stdin,
 		Writer:                 stdout,
@@ -75,9 +65,9 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		// Values have commas in them.
 		DisableSliceFlagSeparator: true,
 		ExitErrHandler:            func(*cli.Context, error) {}, // report does it
-		OnUsageError:              talk.UsageError,
+		OnUsageError:              UsageError,
 		CommandNotFound:           nil,
-		Action:                    talk.Unknown,
+		Action:                    Unknown,
 	}
 }
 
@@ -92,7 +82,7 @@ func checkOutput(c *cli.Context) error {
 		}
 	}
 	if output := c.String("output"); output != "table" && output != "json" {
-		return talk.Wrong(c, "--output %q: use table or json", output)
+		return Wrong(c, "--output %q: use table or json", output)
 	}
 	return nil
 }

@@ -15,9 +15,6 @@ import (
 
 	"vmctl/ha/golden"
 	"vmctl/node/api"
-	"vmctl/node/cli/item"
-	"vmctl/node/cli/order"
-	"vmctl/node/cli/talk"
 	"vmctl/vm"
 )
 
@@ -86,7 +83,7 @@ func TestArrange(t *testing.T) {
 	} {
 		args := append([]string{"vmctl"}, strings.Fields(line)...)
 		given := slices.Clone(args)
-		got, err := order.Arrange(newApp(nil, nil, nil), args)
+		got, err := Arrange(newApp(nil, nil, nil), args)
 		if err != nil {
 			t.Errorf("%q: %v", line, err)
 		}
@@ -97,7 +94,7 @@ func TestArrange(t *testing.T) {
 			t.Errorf("%q: the words given were changed to %q", line, args)
 		}
 	}
-	if got, err := order.Arrange(newApp(nil, nil, nil), nil); got != nil || err != nil {
+	if got, err := Arrange(newApp(nil, nil, nil), nil); got != nil || err != nil {
 		t.Errorf("no words become %q, %v", got, err)
 	}
 }
@@ -108,7 +105,7 @@ func FuzzArrange(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, line string) {
 		args := append([]string{"vmctl"}, strings.Split(line, " ")...)
-		got, err := order.Arrange(newApp(nil, nil, nil), slices.Clone(args))
+		got, err := Arrange(newApp(nil, nil, nil), slices.Clone(args))
 		if err != nil && api.AsError(err).Code != api.Usage {
 			t.Errorf("%q: %v", args, err)
 		}
@@ -149,7 +146,7 @@ func TestParseItem(t *testing.T) {
 		{"disk", "1G,preallocate=maybe", "true or false"},
 		{"nic", "user,forward=", "no value"},
 	} {
-		item, err := item.Parse(test.flag, test.text)
+		item, err := Parse(test.flag, test.text)
 		if err != nil {
 			if api.AsError(err).Code != api.Usage || !strings.Contains(err.Error(), test.want) {
 				t.Errorf("--%s %s: %v", test.flag, test.text, err)
@@ -173,7 +170,7 @@ func TestExitCodes(t *testing.T) {
 		6: api.Errorf(api.Unsafe, "x"),
 	} {
 		var stderr bytes.Buffer
-		if code := talk.Report(err, &stderr); code != want {
+		if code := Report(err, &stderr); code != want {
 			t.Errorf("%v: exit code %d, want %d", err, code, want)
 		}
 		if (err == nil) != (stderr.Len() == 0) {
@@ -182,7 +179,7 @@ func TestExitCodes(t *testing.T) {
 	}
 	var stderr bytes.Buffer
 	for _, err := range []error{api.Errorf("refused", "x"), api.Errorf("", ""), &api.Error{}} {
-		if code := talk.Report(err, &stderr); code != 1 {
+		if code := Report(err, &stderr); code != 1 {
 			t.Errorf("a class that is not known: exit code %d", code)
 		}
 	}

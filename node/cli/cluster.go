@@ -8,11 +8,10 @@ import (
 
 	"vmctl/node/admission"
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 )
 
 func clusterCommand() *cli.Command {
-	return talk.Group("cluster", "pair this node with another node",
+	return Group("cluster", "pair this node with another node",
 		&cli.Command{Name: "init", Usage: "create a cluster with only this node in it", ArgsUsage: "NAME", Action: clusterInit},
 		&cli.Command{Name: "token", Usage: "create a token with which one node can join within an hour", Action: clusterToken},
 		&cli.Command{
@@ -35,56 +34,56 @@ func clusterCommand() *cli.Command {
 }
 
 func clusterInit(c *cli.Context) error {
-	args, err := talk.Arguments(c, "NAME")
+	args, err := Arguments(c, "NAME")
 	if err != nil {
 		return err
 	}
-	cluster, err := talk.Client(c).Init(c.Context, args[0])
+	cluster, err := Client(c).Init(c.Context, args[0])
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, cluster, func(w *tabwriter.Writer) {
+	return Show(c, cluster, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "cluster %s created; this node is %s\n", cluster.Name, cluster.Self)
 		fmt.Fprintln(w, "next: `vmctl cluster token` here, then `vmctl cluster join ADDR:PORT --token TOKEN` on the other node")
 	})
 }
 
 func clusterToken(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
-	token, err := talk.Client(c).NewToken(c.Context)
+	token, err := Client(c).NewToken(c.Context)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, token, func(w *tabwriter.Writer) { fmt.Fprintln(w, token.Token) })
+	return Show(c, token, func(w *tabwriter.Writer) { fmt.Fprintln(w, token.Token) })
 }
 
 func clusterJoin(c *cli.Context) error {
-	args, err := talk.Arguments(c, "ADDR:PORT")
+	args, err := Arguments(c, "ADDR:PORT")
 	if err != nil {
 		return err
 	}
-	token, err := talk.Required(c, "token")
+	token, err := Required(c, "token")
 	if err != nil {
 		return err
 	}
-	cluster, err := talk.Client(c).Join(c.Context, args[0], token)
+	cluster, err := Client(c).Join(c.Context, args[0], token)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, cluster, func(w *tabwriter.Writer) { clusterTable(w, cluster) })
+	return Show(c, cluster, func(w *tabwriter.Writer) { clusterTable(w, cluster) })
 }
 
 func clusterStatus(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
-	cluster, err := talk.Client(c).Cluster(c.Context)
+	cluster, err := Client(c).Cluster(c.Context)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, cluster, func(w *tabwriter.Writer) { clusterTable(w, cluster) })
+	return Show(c, cluster, func(w *tabwriter.Writer) { clusterTable(w, cluster) })
 }
 
 func clusterTable(w *tabwriter.Writer, cluster api.Cluster) {
@@ -95,11 +94,11 @@ func clusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 			fmt.Fprintf(w, "node\t%s\t%s\tthis node\t-\t%s\n", m.Name, m.Addr, capacityText(m))
 			continue
 		}
-		fmt.Fprintf(w, "node\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Addr, reachText(m), talk.Ago(m.SeenAgo), capacityText(m))
+		fmt.Fprintf(w, "node\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Addr, reachText(m), Ago(m.SeenAgo), capacityText(m))
 	}
 	switch x := cluster.Witness; {
 	case x != nil:
-		fmt.Fprintf(w, "witness\t%s\t%s\t%s\t%s\n", x.Name, x.Addr, talk.YesNo(x.Reachable, "yes", "NO"), talk.Ago(x.SeenAgo))
+		fmt.Fprintf(w, "witness\t%s\t%s\t%s\t%s\n", x.Name, x.Addr, YesNo(x.Reachable, "yes", "NO"), Ago(x.SeenAgo))
 	case cluster.Mode == "none":
 		fmt.Fprintln(w, "\nno witness: when a node dies, an alarm is raised, but there is no automatic takeover (see `vmctl witness add --help`)")
 	default: // the third vote is no machine
@@ -110,13 +109,13 @@ func clusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 // capacityText is what a node has, and what it would have to hold alone.
 func capacityText(m api.Member) string {
 	if m.Fits == nil {
-		return "-\t-\t" + talk.Bytes(m.NeededBytes)
+		return "-\t-\t" + Bytes(m.NeededBytes)
 	}
-	memory := talk.Bytes(m.MemoryBytes)
+	memory := Bytes(m.MemoryBytes)
 	if m.FileBytes > 0 && m.FileBytes < m.MemoryBytes {
-		memory += ", tmpfs " + talk.Bytes(m.FileBytes)
+		memory += ", tmpfs " + Bytes(m.FileBytes)
 	}
-	return fmt.Sprintf("%d\t%s\t%s%s", m.CPUs, memory, talk.Bytes(m.NeededBytes), talk.YesNo(*m.Fits, "", ", DOES NOT FIT"))
+	return fmt.Sprintf("%d\t%s\t%s%s", m.CPUs, memory, Bytes(m.NeededBytes), YesNo(*m.Fits, "", ", DOES NOT FIT"))
 }
 
 // slow names the nodes of a pair that have fewer CPUs than the guests that they would have
@@ -132,7 +131,7 @@ func slow(cluster *api.Cluster) (texts []string) {
 
 // reachText is whether a member is heard, and what it announced.
 func reachText(m api.Member) string {
-	text := talk.YesNo(m.Reachable, "yes", "NO")
+	text := YesNo(m.Reachable, "yes", "NO")
 	switch m.State {
 	case api.MemberMaintenance:
 		text += ", in maintenance"
@@ -143,11 +142,11 @@ func reachText(m api.Member) string {
 }
 
 func clusterLeave(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
-	if err := talk.Client(c).Leave(c.Context); err != nil {
+	if err := Client(c).Leave(c.Context); err != nil {
 		return err
 	}
-	return talk.Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "this node has left its cluster") })
+	return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "this node has left its cluster") })
 }

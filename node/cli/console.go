@@ -11,7 +11,6 @@ import (
 	"golang.org/x/term"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 )
 
 // escape ends a console: Ctrl-].
@@ -25,21 +24,21 @@ func vmConsoleCommand() *cli.Command {
 			"the guest wrote.",
 		Flags: []cli.Flag{&cli.BoolFlag{Name: "screen", Usage: "connect standard input and output to its screen, for a VNC viewer", DisableDefaultText: true}},
 		Action: func(c *cli.Context) error {
-			args, err := talk.Arguments(c, "NAME")
+			args, err := Arguments(c, "NAME")
 			if err != nil {
 				return err
 			}
 			if c.Bool("screen") {
 				return screen(c, args[0])
 			}
-			line, err := talk.Client(c).Console(c.Context, args[0])
+			line, err := Client(c).Console(c.Context, args[0])
 			if err != nil {
 				return err
 			}
 			defer line.Close()
 			out := c.App.Writer
 			if file, ok := c.App.Reader.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-				out = talk.Raw(out) // an interactive console needs the guest's escape sequences
+				out = Raw(out) // an interactive console needs the guest's escape sequences
 				fmt.Fprintf(c.App.ErrWriter, "connected to the console of %s; press Ctrl-] to disconnect\r\n", args[0])
 				state, err := term.MakeRaw(int(file.Fd()))
 				if err == nil {
@@ -59,9 +58,9 @@ func vmConsoleCommand() *cli.Command {
 // screen carries VNC, in which no byte is an escape, until either end closes.
 func screen(c *cli.Context, guest string) error {
 	if file, ok := c.App.Reader.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-		return talk.Wrong(c, "--screen speaks VNC; give a viewer a port with: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --screen'", guest)
+		return Wrong(c, "--screen speaks VNC; give a viewer a port with: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --screen'", guest)
 	}
-	line, err := api.OpenScreen(c.Context, talk.Client(c), guest)
+	line, err := api.OpenScreen(c.Context, Client(c), guest)
 	if err != nil {
 		return err
 	}

@@ -17,9 +17,8 @@ import (
 
 	"vmctl/node"
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
+	"vmctl/node/cluster"
 	"vmctl/node/doctor"
-	"vmctl/node/fence"
 )
 
 const (
@@ -32,7 +31,7 @@ func configuration(file string) doctor.Finding {
 	listen, missing := "", ""
 	err := node.CheckFile(file, func(config *node.Config) {
 		listen = config.Listen
-		if config.Fence != nil && errors.Is(config.Fence.Installed(), fence.ErrMissing) {
+		if config.Fence != nil && errors.Is(config.Fence.Installed(), cluster.ErrMissing) {
 			missing = config.Fence.Agent
 		}
 		config.StateDir, config.RuntimeDir = cmp.Or(config.StateDir, defaultStateDir), cmp.Or(config.RuntimeDir, defaultRuntimeDir)
@@ -106,7 +105,7 @@ const agentBound = 2 * time.Second
 func cpus(c *cli.Context) (findings []doctor.Finding) {
 	ctx, cancel := context.WithTimeout(c.Context, agentBound)
 	defer cancel()
-	cluster, err := talk.Client(c).Cluster(ctx)
+	cluster, err := Client(c).Cluster(ctx)
 	if err != nil {
 		return nil
 	}
@@ -120,7 +119,7 @@ func cpus(c *cli.Context) (findings []doctor.Finding) {
 func watchdogLease(c *cli.Context) []doctor.Finding {
 	ctx, cancel := context.WithTimeout(c.Context, agentBound)
 	defer cancel()
-	status, err := talk.Client(c).Status(ctx)
+	status, err := Client(c).Status(ctx)
 	if err != nil || status.Cluster == nil || status.Node.WatchdogLeaseSeconds == 0 {
 		return nil
 	}
@@ -141,7 +140,7 @@ func doctorCommand() *cli.Command {
 			&cli.StringFlag{Name: "config", Usage: "check only this config `FILE`, not the host; default: check the host and " + defaultConfig},
 		},
 		Action: func(c *cli.Context) error {
-			if _, err := talk.Arguments(c); err != nil {
+			if _, err := Arguments(c); err != nil {
 				return err
 			}
 			var findings []doctor.Finding
@@ -154,7 +153,7 @@ func doctorCommand() *cli.Command {
 				}
 				findings = slices.Concat(findings, cpus(c), watchdogLease(c))
 			}
-			err := talk.Show(c, findings, func(w *tabwriter.Writer) {
+			err := Show(c, findings, func(w *tabwriter.Writer) {
 				for _, f := range findings {
 					fmt.Fprintf(w, "%s\t%s\t%s\n", f.Grade, f.Subject, f.Found)
 					if f.Advice != "" {

@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 	"vmctl/node/task"
 )
 
@@ -20,10 +19,10 @@ const emptyingLook = 300 * time.Millisecond
 // one live line on a terminal, else a line for each step of each guest. Programs that read
 // JSON get the outcome only.
 func showEmptying(c *cli.Context) (done func()) {
-	if talk.AsJSON(c) {
+	if AsJSON(c) {
 		return func() {}
 	}
-	agent, line := talk.Client(c), talk.LiveOn(c.App.ErrWriter)
+	agent, line := Client(c), LiveOn(c.App.ErrWriter)
 	told := map[string]string{}
 	stop := task.Start(c.Context, func(ctx context.Context) {
 		task.Every(ctx, emptyingLook, func() {
@@ -35,7 +34,7 @@ func showEmptying(c *cli.Context) (done func()) {
 			for _, m := range now.Moving {
 				if line == nil && told[m.VM] != m.Phase {
 					told[m.VM] = m.Phase
-					fmt.Fprintf(c.App.ErrWriter, "%s: %s (%d of %s done)\n", m.VM, m.Phase, now.Done, talk.Count(now.Guests, "guest"))
+					fmt.Fprintf(c.App.ErrWriter, "%s: %s (%d of %s done)\n", m.VM, m.Phase, now.Done, Count(now.Guests, "guest"))
 				}
 			}
 		})
@@ -48,7 +47,7 @@ func showEmptying(c *cli.Context) (done func()) {
 }
 
 func emptyingText(e api.Emptying) string {
-	text := fmt.Sprintf("%d of %s done", e.Done, talk.Count(e.Guests, "guest"))
+	text := fmt.Sprintf("%d of %s done", e.Done, Count(e.Guests, "guest"))
 	if e.Done == e.Guests {
 		return text + "; they are starting on the peer"
 	}

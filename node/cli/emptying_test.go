@@ -46,7 +46,7 @@ func TestEmptyingIsShown(t *testing.T) {
 // TestEmptyingOnATerminal is one line that fits.
 func TestEmptyingOnATerminal(t *testing.T) {
 	emptiedAgent(t)
-	person, program := terminal(t)
+	person, program := cliTerminal(t)
 	if err := unix.IoctlSetWinsize(int(program.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 25, Col: 60}); err != nil {
 		t.Fatal(err)
 	}

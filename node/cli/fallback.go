@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 )
 
 // fallbackText says what a replica that is not in sync could go back to.
@@ -19,13 +18,13 @@ func fallbackText(f api.Fallback) string {
 		what = f.To
 	}
 	if f.Time != nil && f.AgeSeconds != nil {
-		what += fmt.Sprintf(", of %s, %s ago", f.Time.Local().Format(time.DateTime), talk.Since(*f.AgeSeconds))
+		what += fmt.Sprintf(", of %s, %s ago", f.Time.Local().Format(time.DateTime), Since(*f.AgeSeconds))
 	}
 	if f.Unflushed {
 		what += ", without up to a second of the last writes"
 	}
 	if f.Bytes > 0 {
-		what += fmt.Sprintf(" (uses %s of disk space)", talk.Bytes(f.Bytes))
+		what += fmt.Sprintf(" (uses %s of disk space)", Bytes(f.Bytes))
 	}
 	return what
 }

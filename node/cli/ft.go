@@ -8,12 +8,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 func ftCommand() *cli.Command {
-	return talk.Group("ft", "try what it costs that no answer of a guest is ever taken back", &cli.Command{
+	return Group("ft", "try what it costs that no answer of a guest is ever taken back", &cli.Command{
 		Name: "try", Usage: "hold the output of a guest for a while, and measure", ArgsUsage: "VM",
 		Description: "The guest runs on, and needs protection resume. Its answers take longer meanwhile. Then it is as before.\n" +
 			"Run it while clients use the guest. It uses the guest's --latency and --max-slowdown: see 'vmctl vm set'.\n" +
@@ -24,18 +23,18 @@ func ftCommand() *cli.Command {
 }
 
 func ftTry(c *cli.Context) error {
-	args, err := talk.Arguments(c, "VM")
+	args, err := Arguments(c, "VM")
 	if err != nil {
 		return err
 	}
-	span, err := text.Duration(c.String("for"))
+	span, err := parse.Duration(c.String("for"))
 	if err != nil {
-		return talk.Wrong(c, "--for: %v", err)
+		return Wrong(c, "--for: %v", err)
 	}
-	lines, live := json.NewEncoder(c.App.Writer), talk.IsTerminal(c.App.ErrWriter)
-	trial, err := talk.Client(c).TryHeld(c.Context, args[0], api.HeldOptions{Seconds: span.Seconds()}, func(t api.HeldTrial) error {
+	lines, live := json.NewEncoder(c.App.Writer), IsTerminal(c.App.ErrWriter)
+	trial, err := Client(c).TryHeld(c.Context, args[0], api.HeldOptions{Seconds: span.Seconds()}, func(t api.HeldTrial) error {
 		switch {
-		case talk.AsJSON(c):
+		case AsJSON(c):
 			return lines.Encode(t)
 		case live && t.State != api.HeldDone:
 			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", fmt.Sprintf("%s %s: %.0f %%", t.State, t.VM, 100*t.Progress))
@@ -44,7 +43,7 @@ func ftTry(c *cli.Context) error {
 		}
 		return nil
 	})
-	if err != nil || talk.AsJSON(c) {
+	if err != nil || AsJSON(c) {
 		return err
 	}
 	w := tabwriter.NewWriter(c.App.Writer, 0, 4, 2, ' ', 0)

@@ -4,8 +4,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/vm/guard"
-
-	"vmctl/node/cli/talk"
 )
 
 // guardCommand is the process that is QEMU's parent. The agent starts it;
@@ -14,7 +12,7 @@ func guardCommand() *cli.Command {
 	return &cli.Command{
 		Name: "guard", Hidden: true, ArgsUsage: "CONFIG",
 		Action: func(c *cli.Context) error {
-			args, err := talk.Arguments(c, "CONFIG")
+			args, err := Arguments(c, "CONFIG")
 			if err != nil {
 				return err
 			}

@@ -9,12 +9,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 func haCommand() *cli.Command {
-	return talk.Group("ha", "see and control which node may run a guest",
+	return Group("ha", "see and control which node may run a guest",
 		haWhatIfCommand(),
 		&cli.Command{Name: "status", Usage: "show the owner, epoch and lease of every guest", Action: haStatus},
 		&cli.Command{Name: "why", Usage: "explain why a guest runs, or does not run, on this node", ArgsUsage: "VM", Action: haWhy},
@@ -69,63 +68,63 @@ const maxFenceDelay = time.Hour
 
 func haMode(c *cli.Context) error {
 	if c.NArg() == 0 {
-		cluster, err := talk.Client(c).Cluster(c.Context)
+		cluster, err := Client(c).Cluster(c.Context)
 		if err != nil {
 			return err
 		}
-		return talk.Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, modeText(cluster)) })
+		return Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, modeText(cluster)) })
 	}
-	args, err := talk.Arguments(c, "none|fence|bias")
+	args, err := Arguments(c, "none|fence|bias")
 	if err != nil {
 		return err
 	}
 	if args[0] != "bias" && c.IsSet("bias") || args[0] != "fence" && c.IsSet("delay") {
-		return talk.Wrong(c, "mode %s: use --bias only with mode bias, and --delay only with mode fence", args[0])
+		return Wrong(c, "mode %s: use --bias only with mode bias, and --delay only with mode fence", args[0])
 	}
 	change := api.ModeChange{Mode: args[0], Bias: c.String("bias")}
 	switch args[0] {
 	case "bias":
-		if _, err := talk.Required(c, "bias"); err != nil {
+		if _, err := Required(c, "bias"); err != nil {
 			return err
 		}
 	case "fence":
-		delay, err := talk.Span(c, "delay")
+		delay, err := Span(c, "delay")
 		if err != nil {
 			return err
 		}
 		if delay > maxFenceDelay {
-			return talk.Wrong(c, "--delay %s is too long: use at most %s", delay, maxFenceDelay)
+			return Wrong(c, "--delay %s is too long: use at most %s", delay, maxFenceDelay)
 		}
 		change.DelaySeconds = delay.Seconds()
 	}
-	cluster, err := talk.Client(c).SetMode(c.Context, change)
+	cluster, err := Client(c).SetMode(c.Context, change)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, modeText(cluster)) })
+	return Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, modeText(cluster)) })
 }
 
 func haTiming(c *cli.Context) error {
 	if c.NArg() == 0 {
-		cluster, err := talk.Client(c).Cluster(c.Context)
+		cluster, err := Client(c).Cluster(c.Context)
 		if err != nil {
 			return err
 		}
-		return talk.Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, timingText(cluster)) })
+		return Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, timingText(cluster)) })
 	}
-	args, err := talk.Arguments(c, "TIME")
+	args, err := Arguments(c, "TIME")
 	if err != nil {
 		return err
 	}
-	length, err := text.Duration(args[0])
+	length, err := parse.Duration(args[0])
 	if err != nil {
-		return talk.Wrong(c, "%v", err)
+		return Wrong(c, "%v", err)
 	}
-	cluster, err := talk.Client(c).SetLease(c.Context, length.Seconds())
+	cluster, err := Client(c).SetLease(c.Context, length.Seconds())
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, timingText(cluster)) })
+	return Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, timingText(cluster)) })
 }
 
 func timingText(cluster api.Cluster) string {
@@ -152,27 +151,27 @@ func modeText(cluster api.Cluster) string {
 }
 
 func haFenceCheck(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
-	check, err := talk.Client(c).CheckFence(c.Context)
+	check, err := Client(c).CheckFence(c.Context)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, check, func(w *tabwriter.Writer) {
+	return Show(c, check, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s: %s says that %s is %s\n", check.Node, check.Agent, check.Peer, check.Power)
 	})
 }
 
 func haStatus(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
-	status, err := talk.Client(c).HA(c.Context)
+	status, err := Client(c).HA(c.Context)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, status, func(w *tabwriter.Writer) {
+	return Show(c, status, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "node %s, mode %s\n", status.Node, status.Mode)
 		if len(status.Guests) == 0 {
 			fmt.Fprintln(w, "no guests yet")
@@ -182,7 +181,7 @@ func haStatus(c *cli.Context) error {
 		for _, g := range status.Guests {
 			replica := "-"
 			if g.Protection != "none" {
-				replica = talk.YesNo(g.Outdated, "outdated", "current")
+				replica = YesNo(g.Outdated, "outdated", "current")
 			}
 			fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", g.VM, g.Owner, g.Epoch, g.Protection, replica, leaseText(g.Lease), g.Reason)
 		}
@@ -202,15 +201,15 @@ func leaseText(l *api.Lease) string {
 }
 
 func haWhy(c *cli.Context) error {
-	args, err := talk.Arguments(c, "VM")
+	args, err := Arguments(c, "VM")
 	if err != nil {
 		return err
 	}
-	why, err := talk.Client(c).Why(c.Context, args[0])
+	why, err := Client(c).Why(c.Context, args[0])
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, why, func(w *tabwriter.Writer) {
+	return Show(c, why, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s: %s\n%s\n", why.VM, why.Verdict, why.Reason)
 		if why.Isolation != "" {
 			fmt.Fprintf(w, "isolation %s\n", why.Isolation)
@@ -234,15 +233,15 @@ func haWhy(c *cli.Context) error {
 }
 
 func haPromote(c *cli.Context) error {
-	args, err := talk.Arguments(c, "VM")
+	args, err := Arguments(c, "VM")
 	if err != nil {
 		return err
 	}
-	v, err := talk.Client(c).Promote(c.Context, args[0], c.Bool("confirm-peer-off"))
+	v, err := Client(c).Promote(c.Context, args[0], c.Bool("confirm-peer-off"))
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, v, func(w *tabwriter.Writer) {
+	return Show(c, v, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s: owner %s, epoch %d, %s\n", v.Name, v.Owner, v.Epoch, v.State)
 	})
 }

@@ -11,9 +11,8 @@ import (
 
 	phase "vmctl/migrate"
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 	"vmctl/vm"
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 func migrateCommand() *cli.Command {
@@ -40,7 +39,7 @@ func migrateCommand() *cli.Command {
 }
 
 func migrate(c *cli.Context) error {
-	args, err := talk.Arguments(c, "VM")
+	args, err := Arguments(c, "VM")
 	if err != nil {
 		return err
 	}
@@ -49,19 +48,19 @@ func migrate(c *cli.Context) error {
 		return err
 	}
 	lines := json.NewEncoder(c.App.Writer)
-	line := talk.LiveOn(c.App.ErrWriter)
-	ctx, show, done := talk.AskBefore(c, fmt.Sprintf("Cancel the move? %s stays where it was, unless it has moved already.", args[0]))
+	line := LiveOn(c.App.ErrWriter)
+	ctx, show, done := AskBefore(c, fmt.Sprintf("Cancel the move? %s stays where it was, unless it has moved already.", args[0]))
 	defer done()
 	warned := 0 // each word of the agent has all warnings so far
 	say := func(warnings []string, progress string) {
-		for ; warned < len(warnings) && !talk.AsJSON(c); warned++ {
+		for ; warned < len(warnings) && !AsJSON(c); warned++ {
 			line.Say("")
 			fmt.Fprintln(c.App.ErrWriter, "warning: "+warnings[warned])
 		}
 		line.Say(progress)
 	}
-	m, err := talk.Client(c).Migrate(ctx, args[0], options, func(m api.Migration) error {
-		if talk.AsJSON(c) {
+	m, err := Client(c).Migrate(ctx, args[0], options, func(m api.Migration) error {
+		if AsJSON(c) {
 			return lines.Encode(m)
 		}
 		show(func() { say(m.Warnings, migrationProgress(m)) })
@@ -75,7 +74,7 @@ func migrate(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	if talk.AsJSON(c) {
+	if AsJSON(c) {
 		return nil
 	}
 	if m.Phase == api.MigrationChecked {
@@ -120,9 +119,9 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 		if c.String(name) == "" {
 			continue
 		}
-		bound, err := text.Duration(c.String(name))
+		bound, err := parse.Duration(c.String(name))
 		if err != nil {
-			return options, talk.Wrong(c, "--%s: %v", name, err)
+			return options, Wrong(c, "--%s: %v", name, err)
 		}
 		*into = bound.Seconds()
 	}
@@ -136,20 +135,20 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 	slowdown, err := strconv.ParseFloat(strings.TrimSpace(part), 64)
 	switch {
 	case err != nil:
-		return options, talk.Wrong(c, "--max-slowdown: %q is no percentage, such as 50%%", c.String("max-slowdown"))
+		return options, Wrong(c, "--max-slowdown: %q is no percentage, such as 50%%", c.String("max-slowdown"))
 	case !percent && slowdown > 0 && slowdown < 1:
-		return options, talk.Wrong(c, "--max-slowdown: %s may mean %v %% or %v %%: write the one that you mean, with %%", part, 100*slowdown, slowdown)
+		return options, Wrong(c, "--max-slowdown: %s may mean %v %% or %v %%: write the one that you mean, with %%", part, 100*slowdown, slowdown)
 	}
 	options.MaxSlowdown = slowdown / 100
 	if c.IsSet("max-bandwidth") {
 		size, err := vm.ParseSize(strings.TrimSuffix(c.String("max-bandwidth"), "/s"))
 		if err != nil {
-			return options, talk.Wrong(c, "--max-bandwidth: %v", err)
+			return options, Wrong(c, "--max-bandwidth: %v", err)
 		}
 		options.MaxBandwidth = int64(size)
 	}
 	if err := options.Check(); err != nil {
-		return options, talk.Wrong(c, "%v", err)
+		return options, Wrong(c, "%v", err)
 	}
 	return options, nil
 }

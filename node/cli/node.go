@@ -14,12 +14,11 @@ import (
 
 	"vmctl/node"
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 	"vmctl/vm/redact"
 )
 
 func nodeCommand() *cli.Command {
-	return talk.Group("node", "run and control the agent of this host",
+	return Group("node", "run and control the agent of this host",
 		&cli.Command{
 			Name: "run", Usage: "run the agent in the foreground; guests keep running when it stops",
 			Description: "The settings in the config file have the names of the flags without the dashes, such as\n" +
@@ -85,7 +84,7 @@ func nodeCommand() *cli.Command {
 const answering = 2
 
 func nodeRun(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
 	defer func() { _, _ = daemon.SdNotify(false, daemon.SdNotifyStopping) }()
@@ -172,20 +171,20 @@ func redacted(_ []string, a slog.Attr) slog.Attr {
 }
 
 func nodeStatus(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
-	status, err := talk.Client(c).Status(c.Context)
+	status, err := Client(c).Status(c.Context)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, status.Node, func(w *tabwriter.Writer) { nodeScreen(w, status.Node) })
+	return Show(c, status.Node, func(w *tabwriter.Writer) { nodeScreen(w, status.Node) })
 }
 
 func nodeScreen(w *tabwriter.Writer, n api.Node) {
 	fmt.Fprintf(w, "name\t%s\nversion\t%s\nprocess\t%d, since %s\n", n.Name, n.Version, n.PID, n.Started.Local().Format(time.DateTime))
-	fmt.Fprintf(w, "listens\t%s\naccelerator\t%s\nQEMU\t%s\n", talk.YesNo(n.Listen != "", n.Listen, "no: this node cannot have a peer (see --listen)"), n.Accel, n.QEMU)
-	fmt.Fprintf(w, "host\t%s, %s\nguests\t%d\nmaintenance\t%s\n", talk.Count(n.CPUs, "CPU"), talk.Bytes(n.MemoryBytes), n.Guests, talk.YesNo(n.Maintenance, "on", "off"))
+	fmt.Fprintf(w, "listens\t%s\naccelerator\t%s\nQEMU\t%s\n", YesNo(n.Listen != "", n.Listen, "no: this node cannot have a peer (see --listen)"), n.Accel, n.QEMU)
+	fmt.Fprintf(w, "host\t%s, %s\nguests\t%d\nmaintenance\t%s\n", Count(n.CPUs, "CPU"), Bytes(n.MemoryBytes), n.Guests, YesNo(n.Maintenance, "on", "off"))
 	for _, alarm := range n.Alarms {
 		fmt.Fprintf(w, "alarm\t%s: %s\n", strings.TrimSpace(alarm.Kind+" "+alarm.VM), alarm.Text)
 	}

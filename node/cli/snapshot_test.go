@@ -7,7 +7,6 @@ import (
 	"text/tabwriter"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/snapshots"
 )
 
 // TestSnapshotTree has what came from a snapshot stand below it: in its column while there is
@@ -18,7 +17,7 @@ func TestSnapshotTree(t *testing.T) {
 	}
 	var out bytes.Buffer
 	w := tabwriter.NewWriter(&out, 0, 4, 1, ' ', 0)
-	snapshots.Branch(w, list, "", "")
+	Branch(w, list, "", "")
 	if err := w.Flush(); err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 )
 
 func statusCommand() *cli.Command {
@@ -19,20 +18,20 @@ func statusCommand() *cli.Command {
 		Description: "The first line says whether all guests are protected. The exit code does not: it is 0 if the agent answered.\n" +
 			"Scripts can read the field `protected` of --output json.",
 		Action: func(c *cli.Context) error {
-			if _, err := talk.Arguments(c); err != nil {
+			if _, err := Arguments(c); err != nil {
 				return err
 			}
-			status, err := talk.Client(c).Status(c.Context)
+			status, err := Client(c).Status(c.Context)
 			if err != nil {
 				return err
 			}
-			return talk.Show(c, status, func(w *tabwriter.Writer) { statusScreen(w, status) })
+			return Show(c, status, func(w *tabwriter.Writer) { statusScreen(w, status) })
 		},
 	}
 }
 
 func statusScreen(w *tabwriter.Writer, s api.Status) {
-	fmt.Fprintf(w, "%s %s\n\n", talk.YesNo(s.Protected, "PROTECTED:", "NOT PROTECTED:"), s.Summary)
+	fmt.Fprintf(w, "%s %s\n\n", YesNo(s.Protected, "PROTECTED:", "NOT PROTECTED:"), s.Summary)
 	var orders []api.Promotion
 	for _, v := range s.VMs {
 		if v.Promote != nil {
@@ -40,15 +39,15 @@ func statusScreen(w *tabwriter.Writer, s api.Status) {
 		}
 	}
 	promotionScreen(w, orders...)
-	fmt.Fprintf(w, "node\t%s\t%s%s, QEMU %s, %s\n", s.Node.Name, talk.YesNo(s.Node.Maintenance, "in maintenance, ", ""), s.Node.Accel, s.Node.QEMU, talk.Count(s.Node.Guests, "guest"))
+	fmt.Fprintf(w, "node\t%s\t%s%s, QEMU %s, %s\n", s.Node.Name, YesNo(s.Node.Maintenance, "in maintenance, ", ""), s.Node.Accel, s.Node.QEMU, Count(s.Node.Guests, "guest"))
 	if s.Cluster != nil {
 		for _, m := range s.Cluster.Members {
 			if m.Name != s.Cluster.Self {
-				fmt.Fprintf(w, "peer\t%s\t%s, %s\n", m.Name, peerText(m), talk.Heard(m.SeenAgo))
+				fmt.Fprintf(w, "peer\t%s\t%s, %s\n", m.Name, peerText(m), Heard(m.SeenAgo))
 			}
 		}
 		if x := s.Cluster.Witness; x != nil {
-			fmt.Fprintf(w, "witness\t%s\t%s, %s\n", x.Addr, talk.YesNo(x.Reachable, "reachable", "NOT REACHABLE"), talk.Heard(x.SeenAgo))
+			fmt.Fprintf(w, "witness\t%s\t%s, %s\n", x.Addr, YesNo(x.Reachable, "reachable", "NOT REACHABLE"), Heard(x.SeenAgo))
 		}
 	}
 	for _, text := range slow(s.Cluster) {
@@ -98,9 +97,9 @@ func alarmText(a api.Alarm) string {
 func peerText(m api.Member) string {
 	switch m.State {
 	case api.MemberMaintenance:
-		return "in maintenance, " + talk.YesNo(m.Reachable, "reachable", "not reachable")
+		return "in maintenance, " + YesNo(m.Reachable, "reachable", "not reachable")
 	case api.MemberDown:
 		return "shut down on purpose"
 	}
-	return talk.YesNo(m.Reachable, "reachable", "NOT REACHABLE")
+	return YesNo(m.Reachable, "reachable", "NOT REACHABLE")
 }

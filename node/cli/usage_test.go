@@ -7,8 +7,6 @@ import (
 	"testing"
 
 	"github.com/urfave/cli/v2"
-
-	"vmctl/node/cli/item"
 )
 
 // TestWrongUsage makes no connection: each is refused before the agent is
@@ -187,7 +185,7 @@ func TestWrongUsage(t *testing.T) {
 
 // TestCommaInAPath: what is behind it is no word of its own.
 func TestCommaInAPath(t *testing.T) {
-	if _, err := item.Parse("disk", "image=my disk, copy.raw"); err == nil || !strings.Contains(err.Error(), "a comma ends a word") {
+	if _, err := Parse("disk", "image=my disk, copy.raw"); err == nil || !strings.Contains(err.Error(), "a comma ends a word") {
 		t.Error(err)
 	}
 }

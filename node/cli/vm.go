@@ -13,13 +13,10 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/backups"
-	"vmctl/node/cli/login"
-	"vmctl/node/cli/talk"
 )
 
 func vmCommand() *cli.Command {
-	return talk.Group("vm", "create, run and inspect guests",
+	return Group("vm", "create, run and inspect guests",
 		vmCreateCommand(), vmSetCommand(),
 		&cli.Command{Name: "ls", Usage: "list guests", Action: vmList},
 		&cli.Command{Name: "show", Usage: "show the state and the spec of a guest", ArgsUsage: "NAME", Action: vmShow},
@@ -35,7 +32,7 @@ func vmCommand() *cli.Command {
 			Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "stop the guest first if it runs; remove it even if the peer does not answer", DisableDefaultText: true}},
 			Action: vmRemove,
 		},
-		login.Command(), login.Tune(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmKeptCommand(), vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmNICCommand(), vmCDROMCommand(),
+		LoginCommand(), Tune(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmKeptCommand(), vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmNICCommand(), vmCDROMCommand(),
 	)
 }
 
@@ -43,35 +40,35 @@ func vmVerb(verb api.Verb, usage string, flags ...cli.Flag) *cli.Command {
 	return &cli.Command{
 		Name: string(verb), Usage: usage, ArgsUsage: "NAME", Flags: flags,
 		Action: func(c *cli.Context) error {
-			args, err := talk.Arguments(c, "NAME")
+			args, err := Arguments(c, "NAME")
 			if err != nil {
 				return err
 			}
-			bound, err := talk.Span(c, "timeout")
+			bound, err := Span(c, "timeout")
 			if err != nil {
 				return err
 			}
-			agent := talk.Client(c)
+			agent := Client(c)
 			agent.Force = c.Bool("force")
 			v, err := agent.Act(c.Context, args[0], verb, bound)
 			if err != nil {
 				return err
 			}
-			talk.Warn(c, v)
-			return talk.Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s on %s\n", v.Name, v.State, v.Owner) })
+			Warn(c, v)
+			return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s on %s\n", v.Name, v.State, v.Owner) })
 		},
 	}
 }
 
 func vmList(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
-	vms, err := talk.Client(c).VMs(c.Context)
+	vms, err := Client(c).VMs(c.Context)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, vms, func(w *tabwriter.Writer) {
+	return Show(c, vms, func(w *tabwriter.Writer) {
 		if len(vms) == 0 {
 			fmt.Fprintln(w, "no guests yet; see `vmctl vm create --help`")
 			return
@@ -83,26 +80,26 @@ func vmList(c *cli.Context) error {
 func vmTable(w *tabwriter.Writer, vms []api.VM) {
 	addressed := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Addresses) > 0 })
 	backedUp := slices.ContainsFunc(vms, func(v api.VM) bool { return v.Backup != nil })
-	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n", talk.YesNo(addressed, "\tADDRESS", ""), talk.YesNo(backedUp, "\tBACKUP", ""))
+	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n", YesNo(addressed, "\tADDRESS", ""), YesNo(backedUp, "\tBACKUP", ""))
 	for _, v := range vms {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s", v.Name, v.State, v.Owner, v.Epoch, v.CPUs, v.Memory, talk.Protection(v))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s", v.Name, v.State, v.Owner, v.Epoch, v.CPUs, v.Memory, Protection(v))
 		if addressed {
 			fmt.Fprint(w, "\t", strings.Join(v.Addresses[:min(1, len(v.Addresses))], ""))
 		}
-		fmt.Fprintln(w, talk.YesNo(backedUp, "\t"+backups.Age(v.Backup), ""))
+		fmt.Fprintln(w, YesNo(backedUp, "\t"+Age(v.Backup), ""))
 	}
 }
 
 func vmShow(c *cli.Context) error {
-	args, err := talk.Arguments(c, "NAME")
+	args, err := Arguments(c, "NAME")
 	if err != nil {
 		return err
 	}
-	v, err := talk.Client(c).VM(c.Context, args[0])
+	v, err := Client(c).VM(c.Context, args[0])
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, v, func(w *tabwriter.Writer) { vmScreen(w, v) })
+	return Show(c, v, func(w *tabwriter.Writer) { vmScreen(w, v) })
 }
 
 func vmScreen(w *tabwriter.Writer, v api.VM) {
@@ -110,11 +107,11 @@ func vmScreen(w *tabwriter.Writer, v api.VM) {
 	if v.Reason != "" {
 		fmt.Fprintf(w, "reason\t%s\n", v.Reason)
 	}
-	fmt.Fprintf(w, "owner\t%s, epoch %d\nprotection\t%s\n", v.Owner, v.Epoch, talk.Protection(v))
+	fmt.Fprintf(w, "owner\t%s, epoch %d\nprotection\t%s\n", v.Owner, v.Epoch, Protection(v))
 	fmt.Fprintf(w, "lease\t%s\n", leaseText(v.Lease))
 	if k := v.Checkpoint; k != nil {
 		fmt.Fprintf(w, "checkpoint\t%d of epoch %d at %s, guest paused %.1f ms, %s\n", k.Sequence, k.Epoch,
-			k.Time.Local().Format(time.TimeOnly), k.PauseMS, talk.Bytes(k.Bytes))
+			k.Time.Local().Format(time.TimeOnly), k.PauseMS, Bytes(k.Bytes))
 	}
 	if p := v.Protection; p.DirtyTrackingReason != "" {
 		fmt.Fprintf(w, "dirty pages\t%s: every checkpoint reads all memory in use while the guest is paused; %s\n", p.DirtyTracking, p.DirtyTrackingReason)
@@ -128,14 +125,14 @@ func vmScreen(w *tabwriter.Writer, v api.VM) {
 		fmt.Fprintf(w, "strain\t%s\n", v.Protection.Strain)
 	}
 	if r := v.Replica; r != nil {
-		fmt.Fprintf(w, "replica\ton %s, %s%s%s\n", r.Node, r.State, talk.Resync(r), because(r.Reason))
+		fmt.Fprintf(w, "replica\ton %s, %s%s%s\n", r.Node, r.State, Resync(r), because(r.Reason))
 		if r.State == "resync" && r.Resync != nil && r.Resync.Reason != "" {
 			fmt.Fprintf(w, "full resync\t%s\n", r.Resync.Reason)
 		}
 		if log := r.ActivityLog; log != nil && log.Reason != "" {
 			fmt.Fprintf(w, "activity log\tnone: %s\n", log.Reason)
 		} else if log != nil {
-			fmt.Fprintf(w, "activity log\t%s hot, limit %s\n", talk.Bytes(log.HotBytes), talk.Bytes(log.LimitBytes))
+			fmt.Fprintf(w, "activity log\t%s hot, limit %s\n", Bytes(log.HotBytes), Bytes(log.LimitBytes))
 		}
 		if r.Trial != nil && r.Trial.State != api.TrialLoads {
 			fmt.Fprintf(w, "resume\t%s\n", r.Trial.Why())
@@ -149,13 +146,13 @@ func vmScreen(w *tabwriter.Writer, v api.VM) {
 		fmt.Fprintf(w, "verified\t%s\n", verifiedLine(v.Verified))
 	}
 	if v.Backup != nil {
-		fmt.Fprintf(w, "backup\t%s\n", backups.Text(*v.Backup))
+		fmt.Fprintf(w, "backup\t%s\n", Text(*v.Backup))
 	}
 	for _, d := range v.Disks {
 		fmt.Fprintf(w, "disk\t%s, %s, in %s%s\n", d.Name, d.Format, d.Path, displacedText(d))
 	}
 	if f := v.Filling; f != nil {
-		fmt.Fprintf(w, "filling\t%.0f %% of its disks are here, the rest comes from backup %s in %s\n", 100*f.Progress, backups.ShortID(f.Backup), f.Place)
+		fmt.Fprintf(w, "filling\t%.0f %% of its disks are here, the rest comes from backup %s in %s\n", 100*f.Progress, ShortID(f.Backup), f.Place)
 	}
 	for _, k := range v.Kept {
 		fmt.Fprintf(w, "kept\t%s\n", keptText(k))
@@ -215,15 +212,15 @@ func specText(spec any) string {
 }
 
 func vmRemove(c *cli.Context) error {
-	args, err := talk.Arguments(c, "NAME")
+	args, err := Arguments(c, "NAME")
 	if err != nil {
 		return err
 	}
-	removal, err := talk.Client(c).RemoveVM(c.Context, args[0], c.Bool("force"))
+	removal, err := Client(c).RemoveVM(c.Context, args[0], c.Bool("force"))
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, removal, func(w *tabwriter.Writer) {
+	return Show(c, removal, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s removed\n", args[0])
 		for _, f := range removal.Deleted {
 			fmt.Fprintf(w, "deleted\t%s\n", f)
@@ -239,11 +236,11 @@ func vmLogsCommand() *cli.Command {
 		Name: "logs", Usage: "print the serial log of a guest", ArgsUsage: "NAME",
 		Flags: []cli.Flag{&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "also print new output, until Ctrl-C", DisableDefaultText: true}},
 		Action: func(c *cli.Context) error {
-			args, err := talk.Arguments(c, "NAME")
+			args, err := Arguments(c, "NAME")
 			if err != nil {
 				return err
 			}
-			log, err := talk.Client(c).Logs(c.Context, args[0], c.Bool("follow"))
+			log, err := Client(c).Logs(c.Context, args[0], c.Bool("follow"))
 			if err != nil {
 				return err
 			}

@@ -5,10 +5,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"vmctl/node/cli/item"
-	"vmctl/node/cli/talk"
 	"vmctl/vm"
-	"vmctl/vm/cdrom"
 )
 
 // boardFlags are those of specFlags that say what kind of machine a guest is.
@@ -20,7 +17,7 @@ func boardFlags(change bool) []cli.Flag {
 		&cli.BoolFlag{Name: "tpm", Usage: "give the guest a TPM 2.0", DisableDefaultText: true, Hidden: change},
 		&cli.BoolFlag{Name: "tablet", Usage: "give the guest a USB tablet, so that its pointer follows the mouse", DisableDefaultText: true},
 		&cli.StringSliceFlag{Name: "cdrom", Usage: "a CD drive with a copy of the image `FILE`, or empty, or none; twice at most"},
-		&cli.StringFlag{Name: "boot", Usage: "boot from `NAMES` first, such as cdrom or disk1,disk0", DefaultText: talk.YesNo(change, "unchanged", "disks, then CDs")},
+		&cli.StringFlag{Name: "boot", Usage: "boot from `NAMES` first, such as cdrom or disk1,disk0", DefaultText: YesNo(change, "unchanged", "disks, then CDs")},
 	}
 }
 
@@ -36,14 +33,14 @@ func boardFields(c *cli.Context, fields map[string]any) {
 	if !c.IsSet("cdrom") {
 		return
 	}
-	drives := []cdrom.Drive{}
+	drives := []vm.Drive{}
 	for _, file := range c.StringSlice("cdrom") {
 		switch file {
 		case "none":
 		case "empty":
-			drives = append(drives, cdrom.Drive{})
+			drives = append(drives, vm.Drive{})
 		default:
-			drives = append(drives, cdrom.Drive{Image: item.Here(file)})
+			drives = append(drives, vm.Drive{Image: Here(file)})
 		}
 	}
 	fields["cdroms"] = drives
@@ -69,7 +66,7 @@ func busFields(c *cli.Context, guest string, fields map[string]any) error {
 		}
 	}
 	if !found || bus == "" {
-		return talk.Wrong(c, "--bus %s: give virtio or sata, alone or behind the name of a disk of %s and =", c.String("bus"), guest)
+		return Wrong(c, "--bus %s: give virtio or sata, alone or behind the name of a disk of %s and =", c.String("bus"), guest)
 	}
 	fields["disks"] = spec.Disks
 	return nil
@@ -77,11 +74,11 @@ func busFields(c *cli.Context, guest string, fields map[string]any) error {
 
 // specOf asks for a guest's spec, of which a list is to be changed in part.
 func specOf(c *cli.Context, guest string) (spec vm.Spec, err error) {
-	agent := talk.Client(c)
+	agent := Client(c)
 	defer agent.Close()
 	v, err := agent.VM(c.Context, guest)
 	if err != nil {
 		return spec, err
 	}
-	return talk.SpecOf(v)
+	return SpecOf(v)
 }

@@ -8,9 +8,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/item"
-	"vmctl/node/cli/talk"
-	"vmctl/vm/cdrom"
+	"vmctl/vm"
 )
 
 func vmCDROMCommand() *cli.Command {
@@ -27,7 +25,7 @@ Examples:
 }
 
 func vmCDROM(c *cli.Context) error {
-	args, err := talk.Arguments(c, "NAME", "FILE|eject")
+	args, err := Arguments(c, "NAME", "FILE|eject")
 	if err != nil {
 		return err
 	}
@@ -41,18 +39,18 @@ func vmCDROM(c *cli.Context) error {
 			WithHint("While it is stopped, `vmctl vm set %s --cdrom FILE` gives it one, and the flag twice gives it two.", spec.Name)
 	}
 	has := "is empty"
-	if drives[n-1] = (cdrom.Drive{}); args[1] != "eject" {
-		drives[n-1].Image, has = item.Here(args[1]), "has "+args[1]
+	if drives[n-1] = (vm.Drive{}); args[1] != "eject" {
+		drives[n-1].Image, has = Here(args[1]), "has "+args[1]
 	}
 	change, err := yaml.Marshal(map[string]any{"cdroms": drives})
 	if err != nil {
 		return err
 	}
-	agent := talk.Client(c)
+	agent := Client(c)
 	defer agent.Close()
 	v, err := agent.Change(c.Context, spec.Name, change)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "CD drive %d of %s %s\n", n, v.Name, has) })
+	return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "CD drive %d of %s %s\n", n, v.Name, has) })
 }

@@ -13,9 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/images"
-	"vmctl/node/cli/talk"
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 func vmCreateCommand() *cli.Command {
@@ -44,12 +42,12 @@ Examples:
 func vmCreate(c *cli.Context) error {
 	spec, err := wantedSpec(c)
 	if err == nil {
-		spec, err = images.Resolve(c, spec, c.String("checksum"))
+		spec, err = ImagesResolve(c, spec, c.String("checksum"))
 	}
 	if err != nil {
 		return err
 	}
-	agent := talk.Client(c)
+	agent := Client(c)
 	defer agent.Close()
 	agent.Force = c.Bool("force")
 	v, err := agent.Create(c.Context, spec)
@@ -57,17 +55,17 @@ func vmCreate(c *cli.Context) error {
 		return err
 	}
 	v.Warnings = append(v.Warnings, unknownApart(c.Context, agent, v)...)
-	talk.Warn(c, v)
+	Warn(c, v)
 	if c.Bool("start") {
 		made := v
 		if v, err = agent.Act(c.Context, made.Name, api.Start, 0); err != nil {
 			return madeOnly(made.Name, err)
 		}
 		v.Warnings = slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(made.Warnings, text) })
-		talk.Warn(c, v)
+		Warn(c, v)
 		v.Warnings = append(made.Warnings, v.Warnings...) // those of both, for scripts
 	}
-	return talk.Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s created, %s\n", v.Name, v.State) })
+	return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s created, %s\n", v.Name, v.State) })
 }
 
 // madeOnly says that a guest which could not be started is there all the same.
@@ -79,7 +77,7 @@ func madeOnly(name string, err error) error {
 
 func wantedSpec(c *cli.Context) ([]byte, error) {
 	if !c.IsSet("file") {
-		args, err := talk.Arguments(c, "NAME")
+		args, err := Arguments(c, "NAME")
 		if err != nil {
 			return nil, err
 		}
@@ -91,11 +89,11 @@ func wantedSpec(c *cli.Context) ([]byte, error) {
 		return yaml.Marshal(fields)
 	}
 	if c.NArg() != 0 {
-		return nil, talk.Wrong(c, "give NAME or -f FILE, not both: the file contains the name")
+		return nil, Wrong(c, "give NAME or -f FILE, not both: the file contains the name")
 	}
 	for _, flag := range specFlags(false) {
 		if name := flag.Names()[0]; c.IsSet(name) {
-			return nil, talk.Wrong(c, "give --%s or -f FILE, not both: set it in the file", name)
+			return nil, Wrong(c, "give --%s or -f FILE, not both: set it in the file", name)
 		}
 	}
 	data, err := readFile(c, c.String("file"))
@@ -116,7 +114,7 @@ func shownSpec(data []byte) []byte {
 		UUID string    `yaml:"uuid"`
 		Spec yaml.Node `yaml:"spec"`
 	}
-	if text.Unmarshal(data, &shown) != nil || shown.UUID == "" || shown.Spec.Kind != yaml.MappingNode {
+	if parse.Unmarshal(data, &shown) != nil || shown.UUID == "" || shown.Spec.Kind != yaml.MappingNode {
 		return data
 	}
 	spec, err := yaml.Marshal(&shown.Spec)
@@ -150,9 +148,9 @@ func readFile(c *cli.Context, file string) ([]byte, error) {
 
 func readBounded(stdin io.Reader, file string) ([]byte, error) {
 	if file == "-" {
-		return text.ReadAll(stdin, "it")
+		return parse.ReadAll(stdin, "it")
 	}
-	return text.ReadFile(file)
+	return parse.ReadFile(file)
 }
 
 // forceFlag is the opt-out of admission control.
@@ -177,7 +175,7 @@ Examples:
 			&cli.StringFlag{Name: "bus", Usage: "put all disks on `BUS`, virtio or sata, or one: disk1=virtio", DefaultText: "unchanged"},
 			forceFlag("skip the checks of failover capacity and MAC addresses")),
 		Action: func(c *cli.Context) error {
-			args, err := talk.Arguments(c, "NAME")
+			args, err := Arguments(c, "NAME")
 			if err != nil {
 				return err
 			}
@@ -189,13 +187,13 @@ Examples:
 				return err
 			}
 			if len(fields) == 0 {
-				return talk.Wrong(c, "nothing to change; give at least one flag")
+				return Wrong(c, "nothing to change; give at least one flag")
 			}
 			change, err := yaml.Marshal(fields)
 			if err != nil {
 				return api.Errorf(api.Failed, "encode the change: %v", err)
 			}
-			agent := talk.Client(c)
+			agent := Client(c)
 			agent.Force = c.Bool("force")
 			v, err := agent.Change(c.Context, args[0], change)
 			if err != nil {
@@ -204,8 +202,8 @@ Examples:
 			if c.IsSet("apart-from") {
 				v.Warnings = append(v.Warnings, unknownApart(c.Context, agent, v)...)
 			}
-			talk.Warn(c, v)
-			return talk.Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s changed\n", v.Name) })
+			Warn(c, v)
+			return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s changed\n", v.Name) })
 		},
 	}
 }

@@ -9,14 +9,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/images"
-	"vmctl/node/cli/item"
-	"vmctl/node/cli/talk"
 	"vmctl/vm"
 )
 
 func vmNICCommand() *cli.Command {
-	return talk.Group("nic", "add and remove network cards; the guest may be running",
+	return Group("nic", "add and remove network cards; the guest may be running",
 		addCommand("nic", "CARD", "bridge=br0,vlan=20"), removeCommand("nic", "MAC|NUMBER", "Cards are numbered as in the spec, from 0."))
 }
 
@@ -32,16 +29,16 @@ func addCommand(kind, argument, example string) *cli.Command {
 		Description: fmt.Sprintf("%s has the words of 'vmctl vm create --%s'.\n%s\n\nExample:\n   vmctl vm %[2]s add web %[4]s", argument, kind, whileItRuns, example),
 		Flags:       flags,
 		Action: refit(argument, func(c *cli.Context, agent api.Fitting, name, text string) (api.VM, error) {
-			words, err := item.Parse(kind, text)
+			words, err := Parse(kind, text)
 			if err != nil {
 				return api.VM{}, err
 			}
-			if url, _ := words["image"].(string); kind == "disk" && images.IsURL(url) {
-				if words["image"], err = images.Fetch(c, api.ImageOptions{URL: url, Checksum: c.String("checksum")}); err != nil {
+			if url, _ := words["image"].(string); kind == "disk" && IsURL(url) {
+				if words["image"], err = Fetch(c, api.ImageOptions{URL: url, Checksum: c.String("checksum")}); err != nil {
 					return api.VM{}, err
 				}
 			} else if c.IsSet("checksum") {
-				return api.VM{}, talk.Wrong(c, "--checksum is for an image that is fetched, and there is none")
+				return api.VM{}, Wrong(c, "--checksum is for an image that is fetched, and there is none")
 			}
 			return agent.Add(c.Context, name, kind+"s", words)
 		}),
@@ -60,18 +57,18 @@ func removeCommand(kind, argument, more string, flags ...cli.Flag) *cli.Command 
 
 func refit(argument string, do func(c *cli.Context, agent api.Fitting, name, what string) (api.VM, error)) cli.ActionFunc {
 	return func(c *cli.Context) error {
-		args, err := talk.Arguments(c, "NAME", argument)
+		args, err := Arguments(c, "NAME", argument)
 		if err != nil {
 			return err
 		}
-		agent := talk.Client(c)
+		agent := Client(c)
 		defer agent.Close()
 		agent.Force = c.Bool("force")
 		v, err := do(c, api.Fitting{Client: agent}, args[0], args[1])
 		if err != nil {
 			return err
 		}
-		spec, err := talk.SpecOf(v)
+		spec, err := SpecOf(v)
 		if err != nil {
 			return err
 		}
@@ -82,8 +79,8 @@ func refit(argument string, do func(c *cli.Context, agent api.Fitting, name, wha
 		for _, n := range spec.NICs {
 			has = append(has, "card "+n.MAC)
 		}
-		talk.Warn(c, v)
-		return talk.Show(c, v, func(w *tabwriter.Writer) {
+		Warn(c, v)
+		return Show(c, v, func(w *tabwriter.Writer) {
 			fmt.Fprintf(w, "%s has %s\n", v.Name, cmp.Or(strings.Join(has, ", "), "no disk and no card"))
 		})
 	}
@@ -91,13 +88,13 @@ func refit(argument string, do func(c *cli.Context, agent api.Fitting, name, wha
 
 // limitFlags say how far a guest can grow, and what it may take. 0 is none.
 func limitFlags(change bool) []cli.Flag {
-	none := talk.YesNo(change, "unchanged", "none")
+	none := YesNo(change, "unchanged", "none")
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "hotplug", Usage: "let disks and cards be added while it runs", DefaultText: talk.YesNo(change, "unchanged", "true")},
+		&cli.BoolFlag{Name: "hotplug", Usage: "let disks and cards be added while it runs", DefaultText: YesNo(change, "unchanged", "true")},
 		&cli.IntFlag{Name: "max-cpus", Usage: "let --cpus change while it runs, up to this `NUMBER`", DefaultText: none},
 		&cli.StringFlag{Name: "max-memory", Usage: "let --memory change while it runs, up to this `SIZE`", DefaultText: none},
 		&cli.Float64Flag{Name: "cpu-limit", Usage: "limit it to this `NUMBER` of the host's CPUs, such as 1.5; 0: no limit", DefaultText: none},
-		&cli.IntFlag{Name: "cpu-weight", Usage: "its `SHARE` of busy CPUs, 1 to 10000", DefaultText: talk.YesNo(change, "unchanged", "100")},
+		&cli.IntFlag{Name: "cpu-weight", Usage: "its `SHARE` of busy CPUs, 1 to 10000", DefaultText: YesNo(change, "unchanged", "100")},
 		&cli.StringFlag{Name: "memory-max", Usage: "limit what it takes of the host's memory, with QEMU and caches, to `SIZE`", DefaultText: none},
 		&cli.StringFlag{Name: "io-read", Usage: "limit reading its disks to `SIZE` per second", DefaultText: none},
 		&cli.StringFlag{Name: "io-write", Usage: "limit writing its disks to `SIZE` per second", DefaultText: none},
@@ -114,7 +111,7 @@ func limitFields(c *cli.Context, fields map[string]any) error {
 		}
 		if size, ok := c.Value(name).(string); ok {
 			if _, err := vm.ParseSize(size); err != nil {
-				return talk.Wrong(c, "--%s: %v", name, err)
+				return Wrong(c, "--%s: %v", name, err)
 			}
 		}
 		word := strings.NewReplacer("-limit", "", "-max", "", "-", "_").Replace(name)

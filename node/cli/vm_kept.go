@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 )
 
 func vmKeptCommand() *cli.Command {
@@ -32,38 +31,38 @@ func vmKeptCommand() *cli.Command {
 }
 
 func vmKept(c *cli.Context) error {
-	args, err := talk.Arguments(c, "NAME")
+	args, err := Arguments(c, "NAME")
 	if err != nil {
 		return err
 	}
 	if c.IsSet("export") && c.IsSet("rm") || c.IsSet("to") && !c.IsSet("export") {
-		return talk.Wrong(c, "use either --export, with or without --to, or --rm")
+		return Wrong(c, "use either --export, with or without --to, or --rm")
 	}
 	if c.IsSet("export") {
 		return vmKeptExport(c, args[0])
 	}
 	if c.IsSet("rm") {
-		if err := talk.Client(c).RemoveKept(c.Context, args[0], c.Uint64("rm"), false); err != nil {
+		if err := Client(c).RemoveKept(c.Context, args[0], c.Uint64("rm"), false); err != nil {
 			return err
 		}
-		return talk.Show(c, struct{}{}, func(w *tabwriter.Writer) {
+		return Show(c, struct{}{}, func(w *tabwriter.Writer) {
 			fmt.Fprintf(w, "removed the kept disks of %s, epoch %d\n", args[0], c.Uint64("rm"))
 		})
 	}
-	v, err := talk.Client(c).VM(c.Context, args[0])
+	v, err := Client(c).VM(c.Context, args[0])
 	if err != nil {
 		return err
 	}
 	kept := append([]api.Kept{}, v.Kept...)
-	return talk.Show(c, kept, func(w *tabwriter.Writer) {
+	return Show(c, kept, func(w *tabwriter.Writer) {
 		if len(kept) == 0 {
 			fmt.Fprintf(w, "%s has no kept disks\n", args[0])
 			return
 		}
 		fmt.Fprintln(w, "NODE\tEPOCH\tREPLICA\tSINCE\tSPACE\tPATH\tKEPT AS")
 		for _, k := range kept {
-			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, talk.YesNo(k.ReplicaComplete, "complete", "-"), k.Since.Local().Format(time.DateTime), talk.Bytes(k.Bytes), k.Path,
-				talk.YesNo(k.Blocks, talk.YesNo(k.Inexact, "blocks, inexact", "blocks"), "images"))
+			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, YesNo(k.ReplicaComplete, "complete", "-"), k.Since.Local().Format(time.DateTime), Bytes(k.Bytes), k.Path,
+				YesNo(k.Blocks, YesNo(k.Inexact, "blocks, inexact", "blocks"), "images"))
 		}
 	})
 }
@@ -73,10 +72,10 @@ func vmKeptExport(c *cli.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	live := talk.IsTerminal(c.App.ErrWriter)
-	result, err := talk.Client(c).ExportKept(c.Context, name, api.KeptExportOptions{Epoch: c.Uint64("export"), Directory: dir}, func(e api.KeptExport) error {
+	live := IsTerminal(c.App.ErrWriter)
+	result, err := Client(c).ExportKept(c.Context, name, api.KeptExportOptions{Epoch: c.Uint64("export"), Directory: dir}, func(e api.KeptExport) error {
 		if live {
-			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", talk.YesNo(e.Done, "", fmt.Sprintf("%s of %s copied", talk.Bytes(e.DoneBytes), talk.Bytes(e.TotalBytes))))
+			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", YesNo(e.Done, "", fmt.Sprintf("%s of %s copied", Bytes(e.DoneBytes), Bytes(e.TotalBytes))))
 		}
 		return nil
 	})
@@ -86,7 +85,7 @@ func vmKeptExport(c *cli.Context, name string) error {
 	if !result.Exact {
 		fmt.Fprintln(c.App.ErrWriter, "vmctl: warning: the images are not exact: they have the kept blocks, and the current content of all others; check their file systems")
 	}
-	return talk.Show(c, result, func(w *tabwriter.Writer) {
+	return Show(c, result, func(w *tabwriter.Writer) {
 		for _, path := range result.Files {
 			fmt.Fprintln(w, path)
 		}
@@ -94,5 +93,5 @@ func vmKeptExport(c *cli.Context, name string) error {
 }
 
 func keptText(k api.Kept) string {
-	return fmt.Sprintf("disks of epoch %d on %s since %s, %s, in %s", k.Epoch, k.Node, k.Since.Local().Format(time.DateTime), talk.Bytes(k.Bytes), k.Path)
+	return fmt.Sprintf("disks of epoch %d on %s since %s, %s, in %s", k.Epoch, k.Node, k.Since.Local().Format(time.DateTime), Bytes(k.Bytes), k.Path)
 }

@@ -7,11 +7,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"vmctl/node/cli/item"
-	"vmctl/node/cli/login"
-	"vmctl/node/cli/talk"
 	"vmctl/vm"
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 // specFlags are the flags that describe a guest; each has the word of the spec
@@ -63,7 +60,7 @@ func specFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "apart-from", Usage: "'vmctl balance' never brings it together with these `GUESTS`, such as db1,db2"},
 		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for a faster takeover; needs 53 MB there", DefaultText: otherwise("true"), Value: true},
 		&cli.BoolFlag{Name: "autostart", Usage: "start the guest when its home node boots, even if it was stopped", DisableDefaultText: true},
-	}, boardFlags(change), limitFlags(change), login.Flags(change))
+	}, boardFlags(change), limitFlags(change), Flags(change))
 }
 
 const specWords = `--disk and --nic can be repeated. Separate their words by commas:
@@ -95,14 +92,14 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	}
 	for _, name := range []string{"kernel", "initrd"} {
 		if c.IsSet(name) {
-			fields[name] = item.Here(c.String(name))
+			fields[name] = Here(c.String(name))
 		}
 	}
 	boardFields(c, fields)
 	if err := limitFields(c, fields); err != nil {
 		return nil, err
 	}
-	if told, err := login.Fields(c); err != nil {
+	if told, err := Fields(c); err != nil {
 		return nil, err
 	} else if len(told) > 0 {
 		fields["cloud_init"] = told
@@ -115,9 +112,9 @@ func specFields(c *cli.Context) (map[string]any, error) {
 		protection["interval_seconds"] = c.Float64("interval")
 	}
 	if c.IsSet("latency") {
-		latency, err := text.Duration(c.String("latency"))
+		latency, err := parse.Duration(c.String("latency"))
 		if err != nil || latency < 10*time.Millisecond || latency > time.Second {
-			return nil, talk.Wrong(c, "--latency %s: use a time from 10ms to 1s, such as 25ms", c.String("latency"))
+			return nil, Wrong(c, "--latency %s: use a time from 10ms to 1s, such as 25ms", c.String("latency"))
 		}
 		protection["latency_seconds"] = latency.Seconds()
 	}
@@ -155,14 +152,14 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	for _, list := range []struct{ flag, field string }{{"disk", "disks"}, {"nic", "nics"}} {
 		var items []map[string]any
 		if list.flag == "disk" && c.IsSet("image") {
-			words, err := item.Parse("disk", "image="+c.String("image"))
+			words, err := Parse("disk", "image="+c.String("image"))
 			if err != nil {
 				return nil, err
 			}
 			items = append(items, words)
 		}
 		for _, text := range c.StringSlice(list.flag) {
-			words, err := item.Parse(list.flag, text)
+			words, err := Parse(list.flag, text)
 			if err != nil {
 				return nil, err
 			}
@@ -214,20 +211,20 @@ func checkEmpty(c *cli.Context) error {
 		}
 		value := c.Value(name)
 		if number := c.String(name); name == "cpu" && number != "" && strings.Trim(number, "0123456789") == "" {
-			return talk.Wrong(c, "--cpu %s: this is the model; for the number of CPUs use --cpus %s", number, number)
+			return Wrong(c, "--cpu %s: this is the model; for the number of CPUs use --cpus %s", number, number)
 		}
 		if value == "" {
-			return talk.Wrong(c, "--%s is empty; leave the flag out %s", name, talk.YesNo(c.Command.Name == "set", "to change nothing", "for the default"))
+			return Wrong(c, "--%s is empty; leave the flag out %s", name, YesNo(c.Command.Name == "set", "to change nothing", "for the default"))
 		}
 		if name == "memory" || name == "resync-rate" || name == "hot-set" {
 			size, err := vm.ParseSize(c.String(name))
 			if err != nil {
-				return talk.Wrong(c, "--%s: %v", name, err)
+				return Wrong(c, "--%s: %v", name, err)
 			}
 			value = int(size)
 		}
 		if (value == 0 || value == 0.0) && !slices.Contains([]string{"priority", "resync-rate", "max-cpus", "cpu-limit", "cpu-weight", "max-slowdown"}, name) { // there 0 is one
-			return talk.Wrong(c, "--%s 0: use more than 0; %s is the default", name, flag.(cli.DocGenerationFlag).GetDefaultText())
+			return Wrong(c, "--%s 0: use more than 0; %s is the default", name, flag.(cli.DocGenerationFlag).GetDefaultText())
 		}
 	}
 	return nil

@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 )
 
 func vmVerifyCommand() *cli.Command {
@@ -23,15 +22,15 @@ func vmVerifyCommand() *cli.Command {
 }
 
 func vmVerify(c *cli.Context) error {
-	args, err := talk.Arguments(c, "NAME")
+	args, err := Arguments(c, "NAME")
 	if err != nil {
 		return err
 	}
 	lines := json.NewEncoder(c.App.Writer)
-	live := talk.IsTerminal(c.App.ErrWriter)
-	v, err := talk.Client(c).Verify(c.Context, args[0], func(v api.Verification) error {
+	live := IsTerminal(c.App.ErrWriter)
+	v, err := Client(c).Verify(c.Context, args[0], func(v api.Verification) error {
 		switch {
-		case talk.AsJSON(c):
+		case AsJSON(c):
 			return lines.Encode(v)
 		case live && !v.Over():
 			fmt.Fprintf(c.App.ErrWriter, "\r%-79s\r", verifyProgress(v))
@@ -43,7 +42,7 @@ func vmVerify(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	if !talk.AsJSON(c) {
+	if !AsJSON(c) {
 		w := tabwriter.NewWriter(c.App.Writer, 0, 4, 2, ' ', 0)
 		fmt.Fprintf(w, "%s: %s\n", v.VM, verifiedText(v))
 		if err := w.Flush(); err != nil {
@@ -59,26 +58,26 @@ func vmVerify(c *cli.Context) error {
 
 func verifyProgress(v api.Verification) string {
 	if v.State == api.VerifyRepairing {
-		return fmt.Sprintf("the replica of %s differs and is being repaired: %s sent", v.VM, talk.Bytes(v.RepairedBytes))
+		return fmt.Sprintf("the replica of %s differs and is being repaired: %s sent", v.VM, Bytes(v.RepairedBytes))
 	}
 	if v.MemoryComparedBytes > 0 {
-		return fmt.Sprintf("%s: %s of memory compared", v.VM, talk.Bytes(v.MemoryComparedBytes))
+		return fmt.Sprintf("%s: %s of memory compared", v.VM, Bytes(v.MemoryComparedBytes))
 	}
-	return fmt.Sprintf("%s: %s of %s compared, %s", v.VM, talk.Bytes(v.ComparedBytes-v.HoleBytes), talk.Bytes(v.TotalBytes-v.HoleBytes),
-		talk.Progress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds))
+	return fmt.Sprintf("%s: %s of %s compared, %s", v.VM, Bytes(v.ComparedBytes-v.HoleBytes), Bytes(v.TotalBytes-v.HoleBytes),
+		Progress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds))
 }
 
 // verifiedText is the outcome of a verification.
 func verifiedText(v api.Verification) string {
-	text := fmt.Sprintf("%s, %s compared", v.State, talk.Bytes(v.ComparedBytes))
+	text := fmt.Sprintf("%s, %s compared", v.State, Bytes(v.ComparedBytes))
 	if v.State == api.VerifyRepaired {
-		text = fmt.Sprintf("the replica differed, %s repaired", talk.Bytes(v.RepairedBytes+v.MemoryDifferedBytes))
+		text = fmt.Sprintf("the replica differed, %s repaired", Bytes(v.RepairedBytes+v.MemoryDifferedBytes))
 	}
 	if v.MemoryComparedBytes > 0 {
-		text += fmt.Sprintf(", %s of memory compared", talk.Bytes(v.MemoryComparedBytes))
+		text += fmt.Sprintf(", %s of memory compared", Bytes(v.MemoryComparedBytes))
 	}
 	if v.UnsettledBytes > 0 {
-		text += fmt.Sprintf(", %s not checked because the guest kept writing there", talk.Bytes(v.UnsettledBytes))
+		text += fmt.Sprintf(", %s not checked because the guest kept writing there", Bytes(v.UnsettledBytes))
 	}
 	return text
 }

@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 )
 
 func TestVerifiedText(t *testing.T) {
@@ -34,7 +33,7 @@ func TestResyncText(t *testing.T) {
 		" 25 %, 9.0 s left": {State: "resync", Progress: 0.25, RemainingSeconds: 9},
 		" 50 %, 1m0s left":  {State: "resync", Progress: 0.5, RemainingSeconds: 60},
 	} {
-		if got := talk.Resync(&r); got != want {
+		if got := Resync(&r); got != want {
 			t.Errorf("%+v: %q, want %q", r, got, want)
 		}
 	}

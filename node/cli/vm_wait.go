@@ -12,7 +12,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 )
 
 // replicaSynced is what may be waited for besides a run state.
@@ -41,21 +40,21 @@ func vmWaitCommand() *cli.Command {
 }
 
 func vmWait(c *cli.Context) error {
-	args, err := talk.Arguments(c, "NAME")
+	args, err := Arguments(c, "NAME")
 	if err != nil {
 		return err
 	}
 	want := c.String("state")
 	if want != replicaSynced && !slices.Contains(states, want) {
-		return talk.Wrong(c, "--state %q is not a state: use running, paused, stopped, synced or another state that `vmctl vm show` prints", want)
+		return Wrong(c, "--state %q is not a state: use running, paused, stopped, synced or another state that `vmctl vm show` prints", want)
 	}
-	bound, err := talk.Span(c, "timeout")
+	bound, err := Span(c, "timeout")
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(c.Context, bound)
 	defer cancel()
-	agent := talk.Client(c)
+	agent := Client(c)
 	defer agent.Close()
 	v, err := awaitState(ctx, agent, args[0], want)
 	if errors.Is(err, context.DeadlineExceeded) && c.Context.Err() == nil {
@@ -65,7 +64,7 @@ func vmWait(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s\n", v.Name, want) })
+	return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s\n", v.Name, want) })
 }
 
 // awaitState returns the guest once it is as wanted, or as it was last seen.
@@ -96,7 +95,7 @@ func stateText(v api.VM, want string) string {
 	case want == replicaSynced && v.Protection.Level == "none":
 		return "not protected and has no replica"
 	case want == replicaSynced && v.Replica != nil:
-		return strings.TrimSpace(v.State + ", its replica " + v.Replica.State + talk.Resync(v.Replica) + " " + v.Replica.Reason)
+		return strings.TrimSpace(v.State + ", its replica " + v.Replica.State + Resync(v.Replica) + " " + v.Replica.Reason)
 	case want == replicaSynced:
 		return v.State + ", without a replica"
 	}

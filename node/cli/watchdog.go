@@ -4,9 +4,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/ha"
-	"vmctl/vm/guard/watchdog"
-
-	"vmctl/node/cli/talk"
+	"vmctl/vm/watchdog"
 )
 
 // watchdogCommand is the process that feeds the host's watchdog. The agent starts
@@ -15,7 +13,7 @@ func watchdogCommand() *cli.Command {
 	return &cli.Command{
 		Name: "watchdog", Hidden: true, ArgsUsage: "DEVICE SOCKET",
 		Action: func(c *cli.Context) error {
-			args, err := talk.Arguments(c, "DEVICE", "SOCKET")
+			args, err := Arguments(c, "DEVICE", "SOCKET")
 			if err != nil {
 				return err
 			}

@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/cli/talk"
 	"vmctl/node/witness"
 	"vmctl/node/witness/porter"
 )
@@ -21,7 +20,7 @@ const (
 
 func witnessCommand() *cli.Command {
 	stateDir := &cli.StringFlag{Name: "state-dir", Value: defaultWitnessDir, Usage: "`DIR` for votes and identity"}
-	return talk.Group("witness", "run and manage the witness: a third machine with the third vote",
+	return Group("witness", "run and manage the witness: a third machine with the third vote",
 		&cli.Command{
 			Name: "run", Usage: "run a witness in the foreground; one witness can serve many clusters",
 			Description: "A witness has votes, but no guests, and needs very little CPU and memory. Run it on a third machine that\n" +
@@ -49,7 +48,7 @@ func witnessCommand() *cli.Command {
 }
 
 func witnessRun(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
 	name := c.String("name")
@@ -85,7 +84,7 @@ func porterCommand() *cli.Command {
 	return &cli.Command{
 		Name: "porter", Hidden: true,
 		Action: func(c *cli.Context) error {
-			if _, err := talk.Arguments(c); err != nil {
+			if _, err := Arguments(c); err != nil {
 				return err
 			}
 			return porter.Main(c.Context, logger(c))
@@ -94,51 +93,51 @@ func porterCommand() *cli.Command {
 }
 
 func witnessToken(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
 	token, err := witness.ReadToken(c.String("state-dir"))
 	if err != nil {
 		return api.Errorf(api.NotFound, "%v", err).WithHint("Run this command on the machine of the witness, after its first start. Name its directory with --state-dir.")
 	}
-	return talk.Show(c, map[string]string{"token": token}, func(w *tabwriter.Writer) { fmt.Fprintln(w, token) })
+	return Show(c, map[string]string{"token": token}, func(w *tabwriter.Writer) { fmt.Fprintln(w, token) })
 }
 
 func witnessAdd(c *cli.Context) error {
-	args, err := talk.Arguments(c, "ADDR:PORT")
+	args, err := Arguments(c, "ADDR:PORT")
 	if err != nil {
 		return err
 	}
-	token, err := talk.Required(c, "token")
+	token, err := Required(c, "token")
 	if err != nil {
 		return err
 	}
-	added, err := talk.Client(c).AddWitness(c.Context, args[0], token)
+	added, err := Client(c).AddWitness(c.Context, args[0], token)
 	if err != nil {
 		return err
 	}
-	return talk.Show(c, added, func(w *tabwriter.Writer) {
+	return Show(c, added, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "witness %s at %s has the third vote\n", added.Name, added.Addr)
 	})
 }
 
 func witnessRemove(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
-	if err := talk.Client(c).RemoveWitness(c.Context); err != nil {
+	if err := Client(c).RemoveWitness(c.Context); err != nil {
 		return err
 	}
-	return talk.Show(c, struct{}{}, func(w *tabwriter.Writer) {
+	return Show(c, struct{}{}, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, "witness removed; when a node dies, take its guests over with `vmctl ha promote`")
 	})
 }
 
 func witnessStatus(c *cli.Context) error {
-	if _, err := talk.Arguments(c); err != nil {
+	if _, err := Arguments(c); err != nil {
 		return err
 	}
-	cluster, err := talk.Client(c).Cluster(c.Context)
+	cluster, err := Client(c).Cluster(c.Context)
 	if err != nil {
 		return err
 	}
@@ -146,7 +145,7 @@ func witnessStatus(c *cli.Context) error {
 		return api.Errorf(api.NotFound, "cluster %s has no witness", cluster.Name).WithHint("Add one: `vmctl witness add ADDR:PORT --token TOKEN`.")
 	}
 	x := *cluster.Witness
-	return talk.Show(c, x, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "witness %s at %s: %s, %s\n", x.Name, x.Addr, talk.YesNo(x.Reachable, "reachable", "NOT REACHABLE"), talk.Heard(x.SeenAgo))
+	return Show(c, x, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "witness %s at %s: %s, %s\n", x.Name, x.Addr, YesNo(x.Reachable, "reachable", "NOT REACHABLE"), Heard(x.SeenAgo))
 	})
 }

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"vmctl/vm"
-	"vmctl/vm/offer"
+	"vmctl/vm/host"
 )
 
 // cpuLevel reports the CPU level and the data path that this host can give a new guest.
@@ -14,7 +14,7 @@ func cpuLevel() Finding {
 	return cpuLevelOf(qemu)
 }
 
-func cpuLevelOf(qemu offer.QEMU) Finding {
+func cpuLevelOf(qemu host.QEMU) Finding {
 	const subject = "guest CPU"
 	switch {
 	case !qemu.KVM.Known() && !qemu.TCG.Known():
@@ -22,7 +22,7 @@ func cpuLevelOf(qemu offer.QEMU) Finding {
 	case !qemu.KVM.Known():
 		return Finding{Good, subject, "up to " + qemu.TCG.Level() + ", emulated", ""}
 	case !qemu.Vhost:
-		return Finding{Weak, subject, fmt.Sprintf("up to %s (%s), but %s does not open", qemu.KVM.Level(), qemu.KVM.Vendor, offer.VhostDevice),
+		return Finding{Weak, subject, fmt.Sprintf("up to %s (%s), but %s does not open", qemu.KVM.Level(), qemu.KVM.Vendor, host.VhostDevice),
 			"guests' NICs are slower without vhost-net; run `modprobe vhost_net`"}
 	}
 	return Finding{Good, subject, fmt.Sprintf("up to %s (%s), with vhost-net", qemu.KVM.Level(), qemu.KVM.Vendor), ""}

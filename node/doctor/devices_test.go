@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/vm/guard/watchdog"
+	"vmctl/vm/watchdog"
 )
 
 func TestIntelWatchdogNeedsLongerLease(t *testing.T) {

@@ -16,12 +16,10 @@ import (
 
 	"vmctl/ha"
 	"vmctl/vm"
-	"vmctl/vm/accel"
-	"vmctl/vm/guard/watchdog"
+	"vmctl/vm/host"
 	"vmctl/vm/network"
-	"vmctl/vm/offer"
-	"vmctl/vm/trial"
 	"vmctl/vm/uffd"
+	"vmctl/vm/watchdog"
 )
 
 // Grade says how bad a finding is.
@@ -72,8 +70,8 @@ func machine(ctx context.Context) Finding {
 	}
 	defer os.RemoveAll(dir)
 	spec := vm.Spec{Name: "doctor", Disks: []vm.Disk{{}}, NICs: []vm.NIC{{Type: vm.NICBridge}}, Display: vm.DisplayVNC}.Defaults(host)
-	place := trial.Place{Host: host, Runtime: dir, RAMDir: dir}
-	if err := trial.NewStarts(place, trial.NewInstalled(host.QEMU)).Try(ctx, spec); err != nil {
+	place := vm.Place{Host: host, Runtime: dir, RAMDir: dir}
+	if err := vm.NewStarts(place, vm.NewInstalled(host.QEMU)).Try(ctx, spec); err != nil {
 		return Finding{Bad, subject, spec.Machine + ": " + oneLine(err), advice}
 	}
 	if without := spec.Without(); len(without) > 0 {
@@ -85,11 +83,11 @@ func machine(ctx context.Context) Finding {
 // snapshots says whether a guest can be kept while it runs.
 func snapshots(ctx context.Context) Finding {
 	const subject = "snapshots"
-	host, err := vm.FindHost(vm.AccelTCG)
+	hostInfo, err := vm.FindHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
-	lacks, err := offer.Lacks(ctx, host.QEMU)
+	lacks, err := host.Lacks(ctx, hostInfo.QEMU)
 	if err != nil {
 		return Finding{Weak, subject, "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
 	}
@@ -106,17 +104,17 @@ func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", ";
 const patience = 20 * time.Second
 
 func kvm(ctx context.Context) Finding {
-	host, err := vm.FindHost(vm.AccelTCG)
+	hostInfo, err := vm.FindHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Weak, "KVM", "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
-	found, err := accel.Prove(ctx, host.QEMU, host.Firmware, patience)
+	found, err := host.Prove(ctx, hostInfo.QEMU, hostInfo.Firmware, patience)
 	switch {
 	case err != nil:
 		return Finding{Weak, "KVM", "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
 	case found.Pending:
 		return Finding{Weak, "KVM", "has not answered yet: " + found.Reason, "this host may be too busy; the agent asks again by itself, and new guests wait for the answer; run `vmctl doctor` again when there is less to do"}
-	case found.Accel != accel.KVM:
+	case found.Accel != host.KVM:
 		return Finding{Weak, "KVM", found.Reason, "guests run slowly, because QEMU emulates their CPUs; switch virtualization on in the BIOS or UEFI, load kvm_intel or kvm_amd, end other hypervisors such as VirtualBox, or use a physical host"}
 	}
 	return Finding{Good, "KVM", found.Reason, ""}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/vm/blocks"
+	"vmctl/vm"
 )
 
 // TestAgentAwayTooLong keeps the owner's agent away until QEMU has given up on it:
@@ -19,7 +19,7 @@ func TestAgentAwayTooLong(t *testing.T) {
 	b.must(b.Cut(t.Context(), b.A, b.B))
 	b.writesAlone(0)
 	b.killAgent(b.A)
-	time.Sleep((blocks.ReconnectDelay+blocks.IntentDelay)*time.Second + 3*time.Second) // the absence is the subject
+	time.Sleep((vm.ReconnectDelay+vm.IntentDelay)*time.Second + 3*time.Second) // the absence is the subject
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(b.Heal(t.Context()))
 	if v := b.resynced("after QEMU's reconnect delay", api.ResyncPartial); v.PID != pid {

@@ -10,7 +10,6 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
-	"vmctl/node/notify"
 	"vmctl/store"
 	"vmctl/vm/redact"
 )
@@ -145,7 +144,7 @@ func (a *Alarms) Set(kind, guest string, on bool, text string, advice ...string)
 		begun := api.Alarm{Kind: kind, VM: guest, Text: text, Since: api.Time{Time: time.Now()}}
 		a.raised[key] = begun
 		a.journal.add(entry{
-			Event: eventRecord{Time: begun.Since.Time, Kind: kind, Guest: guest, Severity: Alarm, Message: strings.Join(append([]string{text}, advice...), ". "), State: notify.On},
+			Event: eventRecord{Time: begun.Since.Time, Kind: kind, Guest: guest, Severity: Alarm, Message: strings.Join(append([]string{text}, advice...), ". "), State: On},
 			alarm: alarmRecord{Kind: kind, Guest: guest, Text: text, Since: begun.Since.Time},
 		})
 	}
@@ -161,7 +160,7 @@ func (a *Alarms) end(key [2]string) {
 	delete(a.carried, key)
 	text := fmt.Sprintf("alarm over: %s (since %s)", was.Text, was.Since.Format(time.TimeOnly))
 	a.journal.add(entry{
-		Event: eventRecord{Time: time.Now(), Kind: was.Kind + overSuffix, Guest: was.VM, Severity: Info, Message: text, State: notify.Off},
+		Event: eventRecord{Time: time.Now(), Kind: was.Kind + overSuffix, Guest: was.VM, Severity: Info, Message: text, State: Off},
 		alarm: alarmRecord{Kind: was.Kind, Guest: was.VM},
 	})
 }
@@ -231,8 +230,8 @@ func (a *Alarms) Standing() (node string, guests map[string]string) {
 }
 
 // store makes one change of an alarm durable, with the event that says so.
-func (r alarmRecord) store(tx *store.Tx, state notify.State) error {
-	if state == notify.On {
+func (r alarmRecord) store(tx *store.Tx, state State) error {
+	if state == On {
 		_, err := alarmTable.Put(tx, r.key(), r)
 		return err
 	}

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/notify"
 	"vmctl/store"
 )
 
@@ -18,7 +17,7 @@ func TestFloodDisplacesNoEvent(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	j := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(notify.Event) {})
+	j := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})
 	const flood = 2*keepExpendable + 1000
 	for i := range keepEvents + flood {
 		if i < keepEvents {

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/node/notify"
 	"vmctl/store"
 )
 
@@ -21,16 +20,16 @@ var heardTable = store.NewTable[heardRecord]("heard")
 
 // heardRecord is how far the targets of notifications are in the event log.
 type heardRecord struct {
-	Targets []notify.Heard `msgpack:"targets"`
+	Targets []Heard `msgpack:"targets"`
 }
 
 // notice is an event as the targets of notifications hear of it.
-func (r eventRecord) notice(node string) notify.Event {
+func (r eventRecord) notice(node string) Event {
 	kind := r.Kind
-	if r.State == notify.Off { // the end of an alarm has the alarm's own kind
+	if r.State == Off { // the end of an alarm has the alarm's own kind
 		kind = strings.TrimSuffix(kind, overSuffix)
 	}
-	return notify.Event{
+	return Event{
 		Kind: kind, Severity: r.Severity, VM: r.Guest, Node: node, Message: r.Message, Time: r.Time,
 		State: r.State, ID: r.ID, Position: r.Position,
 	}
@@ -38,7 +37,7 @@ func (r eventRecord) notice(node string) notify.Event {
 
 // Resume has the targets of notifications told what an earlier agent had not got
 // round to, and keeps on record how far they are.
-func (j *Journal) Resume(notifier *notify.Notifier, standing *Alarms) error {
+func (j *Journal) Resume(notifier *Notifier, standing *Alarms) error {
 	var stored heardRecord
 	err := j.db.View(func(tx *store.Tx) error {
 		row, err := heardTable.Get(tx, store.Only)
@@ -87,7 +86,7 @@ func (j *Journal) newest() (position uint64, err error) {
 
 // since gives the events after a position, oldest first; those that cannot be
 // read are missing.
-func (j *Journal) since(position uint64) (list []notify.Event) {
+func (j *Journal) since(position uint64) (list []Event) {
 	err := j.db.View(func(tx *store.Tx) error {
 		for e, err := range eventLog.Backward(tx) {
 			switch {
@@ -110,7 +109,7 @@ func (j *Journal) since(position uint64) (list []notify.Event) {
 
 // news is how far the targets are, if it is worth being stored; nil: it is not.
 // Targets that were told nothing meanwhile may lag behind what was not for them.
-func (j *Journal) news() []notify.Heard {
+func (j *Journal) news() []Heard {
 	if j.heard == nil {
 		return nil
 	}
@@ -118,7 +117,7 @@ func (j *Journal) news() []notify.Heard {
 	if len(heard) == 0 && len(j.kept) == 0 {
 		return nil
 	}
-	same := slices.EqualFunc(heard, j.kept, func(a, b notify.Heard) bool {
+	same := slices.EqualFunc(heard, j.kept, func(a, b Heard) bool {
 		return a.Key == b.Key && a.New == b.New && a.Ended == b.Ended && a.Position < b.Position+lagHeard
 	})
 	if same {
@@ -132,13 +131,13 @@ func (j *Journal) news() []notify.Heard {
 const lagHeard = 1000
 
 // notices are the standing alarms as the targets of notifications hear of them.
-func (a *Alarms) notices() (list []notify.Event) {
+func (a *Alarms) notices() (list []Event) {
 	for _, standing := range a.List() {
-		list = append(list, notify.Event{
+		list = append(list, Event{
 			Kind: standing.Kind, Severity: Alarm, VM: standing.VM, Node: a.journal.node, Message: standing.Text,
-			Time: standing.Since.Time, State: notify.On,
+			Time: standing.Since.Time, State: On,
 		})
 	}
-	slices.SortStableFunc(list, func(x, y notify.Event) int { return cmp.Compare(x.Time.UnixNano(), y.Time.UnixNano()) })
+	slices.SortStableFunc(list, func(x, y Event) int { return cmp.Compare(x.Time.UnixNano(), y.Time.UnixNano()) })
 	return list
 }

@@ -17,14 +17,13 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/notify"
 	"vmctl/store"
 )
 
 // run is what an agent has for its events.
 type run struct {
 	db       *store.DB
-	notifier *notify.Notifier
+	notifier *Notifier
 	journal  *Journal
 	alarms   *Alarms
 }
@@ -41,7 +40,7 @@ func openDB(t *testing.T, path string) *store.DB {
 // begun is a run on a store that tells nobody.
 func begun(t *testing.T, db *store.DB) *run {
 	t.Helper()
-	r := &run{db: db, journal: NewJournal(db, "a", slog.New(slog.DiscardHandler), func(notify.Event) {})}
+	r := &run{db: db, journal: NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})}
 	r.alarms = NewAlarms(r.journal)
 	if err := r.alarms.Load(); err != nil {
 		t.Fatal(err)
@@ -54,13 +53,13 @@ func begun(t *testing.T, db *store.DB) *run {
 // the end of an alarm that nobody saw.
 func TestNotificationsOutliveTheAgent(t *testing.T) {
 	var mu sync.Mutex
-	var got []notify.Delivery
+	var got []Delivery
 	seen, again := map[string]bool{}, []string{} // kinds of those that came twice
 	away, came := true, make(chan struct{}, 100)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
-		var d notify.Delivery
+		var d Delivery
 		if err := json.NewDecoder(r.Body).Decode(&d); err != nil || away {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
@@ -78,7 +77,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	begin := func() (n *run, kill func()) {
 		n = &run{db: openDB(t, path)}
 		var err error
-		if n.notifier, err = notify.New(notify.Config{{Webhook: server.URL}}, log); err != nil {
+		if n.notifier, err = New(Config{{Webhook: server.URL}}, log); err != nil {
 			t.Fatal(err)
 		}
 		n.journal = NewJournal(n.db, "a", log, n.notifier.Notify)
@@ -182,7 +181,7 @@ func TestGoneTargetIsTold(t *testing.T) {
 	db := openDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	d := begun(t, db)
-	d.journal.heard = func() []notify.Heard { return []notify.Heard{{Key: "webhook-1", Kind: "webhook", Name: "webhook x"}} }
+	d.journal.heard = func() []Heard { return []Heard{{Key: "webhook-1", Kind: "webhook", Name: "webhook x"}} }
 	d.journal.Record(Info, "one", "", "x")
 	d.journal.Record(Info, "two", "", "x")
 	d.journal.Flush()
@@ -197,7 +196,7 @@ func TestGoneTargetIsTold(t *testing.T) {
 		}
 		n := &run{db: db, journal: begun(t, db).journal, alarms: d.alarms}
 		var err error
-		if n.notifier, err = notify.New(nil, d.journal.log); err != nil {
+		if n.notifier, err = New(nil, d.journal.log); err != nil {
 			t.Fatal(err)
 		}
 		if err := n.journal.Resume(n.notifier, n.alarms); err != nil {
@@ -232,13 +231,13 @@ func TestHeardIsStoredSeldom(t *testing.T) {
 		return row.Revision
 	}
 	synctest.Test(t, func(t *testing.T) {
-		j := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(notify.Event) {})
+		j := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})
 		var mu sync.Mutex
 		ended := 0
-		j.heard = func() []notify.Heard {
+		j.heard = func() []Heard {
 			mu.Lock()
 			defer mu.Unlock()
-			return []notify.Heard{{Key: "k", Ended: ended, Position: uint64(ended)}}
+			return []Heard{{Key: "k", Ended: ended, Position: uint64(ended)}}
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -13,10 +13,9 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/notify"
 	"vmctl/store"
+	"vmctl/vm/parse"
 	"vmctl/vm/redact"
-	"vmctl/vm/text"
 )
 
 // Severities of an event.
@@ -42,9 +41,9 @@ type eventRecord struct {
 
 	// What a later agent needs to tell of it: see notify.Event. Position 0: an agent
 	// of before this field wrote it.
-	Position uint64       `msgpack:"position,omitempty"`
-	ID       string       `msgpack:"id,omitempty"`
-	State    notify.State `msgpack:"state,omitempty"`
+	Position uint64 `msgpack:"position,omitempty"`
+	ID       string `msgpack:"id,omitempty"`
+	State    State  `msgpack:"state,omitempty"`
 }
 
 // entry is an event on its way into the log; alarm is what one that begins or
@@ -63,12 +62,12 @@ type Journal struct {
 	db    *store.DB
 	node  string
 	log   *slog.Logger
-	tell  func(notify.Event)
-	run   string                // tells the ids of this run from others'
-	heard func() []notify.Heard // how far the targets are; nil: there are none
+	tell  func(Event)
+	run   string         // tells the ids of this run from others'
+	heard func() []Heard // how far the targets are; nil: there are none
 
-	flushing sync.Mutex     // held while a batch is stored: batches keep their order
-	kept     []notify.Heard // what is stored of heard
+	flushing sync.Mutex // held while a batch is stored: batches keep their order
+	kept     []Heard    // what is stored of heard
 
 	scanning chan struct{} // capacity 1: see scan
 
@@ -80,7 +79,7 @@ type Journal struct {
 	stored   chan struct{}    // closed and replaced when something was stored
 }
 
-func NewJournal(db *store.DB, node string, log *slog.Logger, tell func(notify.Event)) *Journal {
+func NewJournal(db *store.DB, node string, log *slog.Logger, tell func(Event)) *Journal {
 	var id [6]byte
 	_, _ = rand.Read(id[:]) // never fails
 	return &Journal{db: db, node: node, log: log, tell: tell, run: hex.EncodeToString(id[:]),
@@ -93,7 +92,7 @@ func (j *Journal) Record(severity, kind, guest, message string, detail ...string
 }
 
 func (j *Journal) add(e entry) {
-	e.Event.Message = text.Shorten(redact.Text(e.Event.Message), maxMessage)
+	e.Event.Message = parse.Shorten(redact.Text(e.Event.Message), maxMessage)
 	event := e.Event
 	level := map[string]slog.Level{Info: slog.LevelInfo, Warning: slog.LevelWarn, Alarm: slog.LevelError}[event.Severity]
 	j.log.Log(context.Background(), level, event.Message, "event", event.Kind, "vm", event.Guest)
@@ -204,7 +203,7 @@ func (j *Journal) storePending(heardAlone bool) {
 			if err != nil {
 				return err
 			}
-			if e.Event.State != notify.Plain {
+			if e.Event.State != Plain {
 				if err := e.alarm.store(tx, e.Event.State); err != nil {
 					return err
 				}

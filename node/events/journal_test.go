@@ -6,8 +6,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"vmctl/node/notify"
 )
 
 // TestSeldom: what a guest or a stranger can cause as often as it likes is recorded now
@@ -15,7 +13,7 @@ import (
 func TestSeldom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		told := 0
-		j := NewJournal(nil, "a", slog.New(slog.DiscardHandler), func(notify.Event) { told++ })
+		j := NewJournal(nil, "a", slog.New(slog.DiscardHandler), func(Event) { told++ })
 		for range 1000 {
 			j.Seldom(Info, "guest-reset", "web", "web reboots")
 			time.Sleep(time.Second / 10)

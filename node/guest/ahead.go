@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/migrate"
 	"vmctl/node/events"
-	"vmctl/node/protect"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm/postcopy"
@@ -35,7 +35,7 @@ func (g *Guest) HandOverAhead(ctx context.Context, enter func(migrate.Phase)) er
 	case now.Phase != state.Synced:
 		return errors.New("its replica is not complete")
 	}
-	err := g.Protect.HandOverAhead(ctx, m, protect.Leaving{
+	err := g.Protect.HandOverAhead(ctx, m, replication.Leaving{
 		Stands: func() { enter(migrate.StopAndCopy) },
 		Give: func(ctx context.Context) error {
 			enter(migrate.Commitment)
@@ -135,6 +135,6 @@ func (g *Guest) lostMemory(m *state.Machine) bool {
 		return false
 	}
 	g.host.Journal.Record(events.Alarm, "memory-lost", g.Name(), fmt.Sprintf("%s boots from its disks, because its memory was lost in its migration: %v", g.Name(), m.Lost))
-	g.host.Planner.Tell(recovery.Ended{ID: ha.GuestID(g.ID)})
+	g.host.Planner.Tell(scheduler.Ended{ID: ha.GuestID(g.ID)})
 	return true
 }

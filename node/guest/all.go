@@ -14,9 +14,9 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
-	"vmctl/node/peer"
 	"vmctl/node/records"
-	"vmctl/node/standby"
+	"vmctl/node/replication"
+	"vmctl/node/transport"
 	"vmctl/store"
 	"vmctl/vm"
 )
@@ -309,7 +309,7 @@ func (a *All) UsedDisks(but string) (used []string) {
 
 // Standby is this node's side of a guest while another owns it; nil: the guest is not
 // known.
-func (a *All) Standby(id string) *standby.Side {
+func (a *All) Standby(id string) *replication.StandbySide {
 	if g := a.Get(id); g != nil {
 		return g.Standby
 	}
@@ -317,7 +317,7 @@ func (a *All) Standby(id string) *standby.Side {
 }
 
 // Handlers serve the connections of guests' owners, by purpose.
-func (a *All) Handlers() map[string]peer.Handler { return a.host.Standby.Handlers() }
+func (a *All) Handlers() map[string]transport.Handler { return a.host.Standby.Handlers() }
 
 // KeepShelf removes the memory of guests that have moved, once nobody asks for it.
 func (a *All) KeepShelf(ctx context.Context) { a.host.Standby.KeepShelf(ctx) }

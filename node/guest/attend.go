@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/state"
@@ -82,7 +82,7 @@ func (g *Guest) settleTaking(ctx context.Context, m *state.Machine) {
 // afterEnd decides what follows when QEMU has ended, having run so long. The
 // planner hears of every end.
 func (g *Guest) afterEnd(ctx context.Context, m *state.Machine, end vm.Exit, ran time.Duration) {
-	var told recovery.Event = recovery.Ended{ID: ha.GuestID(g.ID)}
+	var told scheduler.Event = scheduler.Ended{ID: ha.GuestID(g.ID)}
 	defer func() { g.host.Planner.Tell(told) }()
 	now := g.Now()
 	name, record := now.Record.Spec.Name, g.host.Journal.Record
@@ -106,10 +106,10 @@ func (g *Guest) afterEnd(ctx context.Context, m *state.Machine, end vm.Exit, ran
 		g.Change(func(s *state.State) { s.Failure = reason })
 		return
 	}
-	if a := g.attempt; a != nil && isFailure(end) && a.FailedBy(ran, recovery.DefaultTiming()) {
+	if a := g.attempt; a != nil && isFailure(end) && a.FailedBy(ran, scheduler.DefaultTiming()) {
 		reason := fmt.Sprintf("it stopped %.1f s after its start: %s", ran.Seconds(), end)
 		record(events.Alarm, "guest-failed", name, name+": "+reason)
-		told = recovery.Failed{ID: a.ID, How: a.How, Reason: reason}
+		told = scheduler.Failed{ID: a.ID, How: a.How, Reason: reason}
 		return
 	}
 	again, after, reason := vm.Decide(now.Record.Spec.Restart, now.Restarts, time.Now(), end.Reason)

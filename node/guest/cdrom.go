@@ -6,7 +6,6 @@ import (
 
 	"vmctl/node/state"
 	"vmctl/vm"
-	"vmctl/vm/cdrom"
 )
 
 // LoadCDs gives the guest the CDs of a spec that it is about to have. A peer that may take it over
@@ -35,5 +34,5 @@ func (g *Guest) LoadCDs(ctx context.Context, spec vm.Spec) error {
 			}
 		}
 	}
-	return cdrom.Sweep(g.Layout.Boot(), spec.CDROMs)
+	return vm.CdromSweep(g.Layout.Boot(), spec.CDROMs)
 }

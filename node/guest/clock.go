@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/clock"
 	"vmctl/node/events"
 	"vmctl/node/state"
@@ -25,7 +25,7 @@ func (g *Guest) clockOf(m *state.Machine) *clock.Keeper {
 		return nil
 	}
 	name, record := g.Name(), g.host.Journal.Record
-	resumed := m.Restored || !m.Adopted && g.attempt != nil && g.attempt.How == recovery.Resume
+	resumed := m.Restored || !m.Adopted && g.attempt != nil && g.attempt.How == scheduler.Resume
 	keeper := clock.New(clock.Config{
 		Dial: func(ctx context.Context) (clock.Agent, error) {
 			client, err := qga.Dial(ctx, g.Layout.GuestAgent())

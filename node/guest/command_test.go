@@ -5,7 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
@@ -19,7 +19,7 @@ func TestStopOfWhatIsBeingStarted(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				host := &Host{Planner: &planned{}, State: state.Host{Layout: func(string) vm.Layout { return vm.Layout{} }, Log: slog.New(slog.DiscardHandler)}}
 				g := New(host, "u", records.Guest{Run: true}, records.Place{})
-				plan := &recovery.Start{}
+				plan := &scheduler.Start{}
 				g.Change(func(s *state.State) { s.Plan = plan })
 				if !g.begin(plan) {
 					t.Fatal("an allowed start does not begin")

@@ -10,19 +10,19 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
-	"vmctl/vm/network/connections"
+	"vmctl/vm/network"
 )
 
 // connectionsOf makes the watch of a running guest's TCP connections.
-func (g *Guest) connectionsOf(m *state.Machine, resumed bool) *connections.Watch {
+func (g *Guest) connectionsOf(m *state.Machine, resumed bool) *network.Watch {
 	spec, name := g.Spec(), g.Name()
-	config := connections.Config{Log: g.Log, VLANs: map[string]int{}}
+	config := network.Config{Log: g.Log, VLANs: map[string]int{}}
 	for i, n := range spec.NICs {
 		config.VLANs[spec.TapName(i)] = n.VLAN
 		config.Taps = append(config.Taps, spec.TapName(i))
 	}
 	if resumed {
-		config.Resumed = &connections.Resumed{
+		config.Resumed = &network.Resumed{
 			Open: m.Open, Held: m.Held,
 			Running: func(ctx context.Context) error { return awaitRunning(ctx, m) },
 			Ended: func(number int) {
@@ -30,7 +30,7 @@ func (g *Guest) connectionsOf(m *state.Machine, resumed bool) *connections.Watch
 			},
 		}
 	}
-	return connections.New(config)
+	return network.New(config)
 }
 
 // watchConnections knows the connections of a guest that may be resumed elsewhere, and

@@ -4,7 +4,7 @@ import (
 	"reflect"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/state"
 	"vmctl/vm"
 )
@@ -12,7 +12,7 @@ import (
 // facts tells the planner of starts what has changed of a guest. That one is gone is
 // told once, by clean: what followed would bring it back.
 func facts(planner Planner, id string) func(*state.State) {
-	var told recovery.Guest
+	var told scheduler.Guest
 	return func(s *state.State) {
 		if s.Gone {
 			return
@@ -25,9 +25,9 @@ func facts(planner Planner, id string) func(*state.State) {
 }
 
 // factsOf is the guest as the planner sees it.
-func factsOf(id string, s *state.State) recovery.Guest {
+func factsOf(id string, s *state.State) scheduler.Guest {
 	spec, taking := s.Record.Spec, s.Taking != nil && s.Taking.Epoch == s.Epoch && s.Mine()
-	return recovery.Guest{
+	return scheduler.Guest{
 		ID: ha.GuestID(id), Name: spec.Name, Policy: policyOf(spec), Home: spec.Recovery.Home, Run: s.Wanted(),
 		Mine: s.Mine(), Epoch: s.Epoch, Covered: spec.Protection.Level != vm.ProtectNone,
 		Taking: taking, Resumable: taking && s.Taking.Level != ha.LevelRestart && !s.Bare,
@@ -37,10 +37,10 @@ func factsOf(id string, s *state.State) recovery.Guest {
 }
 
 // policyOf gives the words of a spec to the planner.
-func policyOf(spec vm.Spec) recovery.Policy {
+func policyOf(spec vm.Spec) scheduler.Policy {
 	r := spec.Recovery.Defaults()
-	return recovery.Policy{
-		Action: recovery.How(r.Action), Priority: r.Priority, After: r.After, Attempts: r.Attempts, Backoff: r.Backoff(),
-		Failback: recovery.Failback(r.Failback), Settle: r.Settle(),
+	return scheduler.Policy{
+		Action: scheduler.How(r.Action), Priority: r.Priority, After: r.After, Attempts: r.Attempts, Backoff: r.Backoff(),
+		Failback: scheduler.Failback(r.Failback), Settle: r.Settle(),
 	}
 }

@@ -8,14 +8,13 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/lease"
-	"vmctl/node/protect"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/run"
-	"vmctl/node/standby"
 	"vmctl/node/state"
 	"vmctl/snapshot"
 	"vmctl/store"
@@ -32,8 +31,8 @@ type Host struct {
 	Journal *events.Journal
 	Alarms  *events.Alarms
 	Runner  *run.Runner
-	Standby *standby.Host
-	Protect *protect.Host
+	Standby *replication.StandbyHost
+	Protect *replication.Host
 	State   state.Host
 	// Snapshots are those that are kept on this node.
 	Snapshots *snapshot.Local
@@ -49,32 +48,32 @@ type Host struct {
 }
 
 // Planner says when a guest is started.
-type Planner interface{ Tell(recovery.Event) }
+type Planner interface{ Tell(scheduler.Event) }
 
 // Guest is one guest as this node sees it. Its goroutine (live) owns the processes and
 // files; what others want is left in the state.
 type Guest struct {
 	*state.Guest
-	Standby *standby.Side // this node's side while another owns the guest
-	Protect *protect.Side // and while it does
-	Op      sync.Mutex    // held by one operator command at a time
+	Standby *replication.StandbySide // this node's side while another owns the guest
+	Protect *replication.Side        // and while it does
+	Op      sync.Mutex               // held by one operator command at a time
 
 	host     *Host
-	removal  api.Removal     // what clean did to the files
-	cleaned  chan struct{}   // closed when everything of a removed guest is gone
-	known    chan struct{}   // closed when it is known what an earlier agent left running
-	sayKnown func()          // closes known; live's
-	attempt  *recovery.Start // the one under way, or that the machine came of; live's
-	labelled labelled        // what its label says; under Hold
-	left     time.Time       // when QEMU's memory was left for a snapshot; zero: it was not; live's
-	taps     vm.Spec         // of the NICs whose taps were left with it; live's
+	removal  api.Removal      // what clean did to the files
+	cleaned  chan struct{}    // closed when everything of a removed guest is gone
+	known    chan struct{}    // closed when it is known what an earlier agent left running
+	sayKnown func()           // closes known; live's
+	attempt  *scheduler.Start // the one under way, or that the machine came of; live's
+	labelled labelled         // what its label says; under Hold
+	left     time.Time        // when QEMU's memory was left for a snapshot; zero: it was not; live's
+	taps     vm.Spec          // of the NICs whose taps were left with it; live's
 }
 
 // New is a guest of which this is on record. It lives once All has it.
 func New(host *Host, id string, record records.Guest, place records.Place) *Guest {
 	s := state.New(host.State, id, record, place, facts(host.Planner, id))
 	return &Guest{
-		Guest: s, Standby: standby.New(host.Standby, s), Protect: protect.New(host.Protect, s), host: host,
+		Guest: s, Standby: replication.StandbyNew(host.Standby, s), Protect: replication.New(host.Protect, s), host: host,
 		cleaned: make(chan struct{}), known: make(chan struct{}),
 	}
 }

@@ -10,14 +10,13 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/lease/leasetest"
-	"vmctl/node/protect"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/run"
 	"vmctl/node/run/runtest"
-	"vmctl/node/standby"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/snapshot/checkpoint"
@@ -32,10 +31,10 @@ func TestMain(m *testing.M) { runtest.Main(m) }
 // planned is what the planner was told.
 type planned struct {
 	mu     sync.Mutex
-	events []recovery.Event
+	events []scheduler.Event
 }
 
-func (p *planned) Tell(event recovery.Event) {
+func (p *planned) Tell(event scheduler.Event) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.events = append(p.events, event)
@@ -61,8 +60,8 @@ func newOne(t *testing.T, owner ha.NodeID) *one {
 	host := &Host{
 		Name: "a", RAMDir: t.TempDir(), DB: on.Host.DB, Core: core, Planner: told, Journal: desk.Journal, Alarms: desk.Alarms, Runner: runner,
 		State: on.Host, Down: func() bool { return false }, Refusal: func() error { return nil },
-		Standby: &standby.Host{Runner: runner, Journal: desk.Journal, Soon: func() {}},
-		Protect: &protect.Host{
+		Standby: &replication.StandbyHost{Runner: runner, Journal: desk.Journal, Soon: func() {}},
+		Protect: &replication.Host{
 			Runner: runner, DB: on.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, Share: replica.NewShare(), Turns: checkpoint.NewTurns(),
 			Room: func(*state.Guest) int64 { return 1 << 40 }, Ends: func() bool { return false },
 		},

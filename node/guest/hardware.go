@@ -13,8 +13,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
-	"vmctl/vm/jail"
-	"vmctl/vm/plug"
+	"vmctl/vm/guard"
 )
 
 // alarmLimits stands while a guest takes more than it should, or may.
@@ -26,7 +25,7 @@ func keepHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	happens, cancel := m.Events()
 	defer cancel()
 	name := g.Name()
-	if _, ended := m.Ended(); g.host.Runner.Platform.Jail && !m.Adopted && !ended && jail.Of(m.Guard().PID()) == 0 {
+	if _, ended := m.Ended(); g.host.Runner.Platform.Jail && !m.Adopted && !ended && guard.Of(m.Guard().PID()) == 0 {
 		g.host.Journal.Seldom(events.Warning, "not-jailed", name, fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", name, g.Layout.QEMULog()))
 	}
 	defer g.host.Alarms.Set(alarmLimits, name, false, "")
@@ -34,12 +33,12 @@ func keepHardware(ctx context.Context, g *Guest, m *state.Machine) {
 		spec := g.Spec()
 		none := vm.Spec{NICs: spec.NICs}
 		plugged := replug(ctx, g, m)
-		err := plug.Limit(ctx, m.Machine, none, spec)
+		err := vm.Limit(ctx, m.Machine, none, spec)
 		if ctx.Err() != nil || m.Dying(ctx, err) {
 			return
 		}
 		if g.Spec().Limits != spec.Limits || g.Spec().Memory != spec.Memory { // its user was quicker
-			err = plug.Limit(ctx, m.Machine, spec, g.Spec())
+			err = vm.Limit(ctx, m.Machine, spec, g.Spec())
 		}
 		g.host.Alarms.Set(alarmLimits, name, err != nil, fmt.Sprintf("%s runs without its limits: %s", name, events.OneLine(fmt.Sprint(err))))
 		if err != nil || !plugged {
@@ -85,13 +84,13 @@ func Refit(ctx context.Context, g *Guest, old, spec vm.Spec) (err error) {
 	case m != nil && records.OtherHardware(old, spec):
 		err = g.Protect.Plug(ctx, m, spec)
 	case m != nil && old.Limits != spec.Limits:
-		if err = plug.Limit(ctx, m.Machine, old, spec); err != nil {
-			_ = plug.Limit(ctx, m.Machine, spec, old) // it fails for the same reason, if at all
+		if err = vm.Limit(ctx, m.Machine, old, spec); err != nil {
+			_ = vm.Limit(ctx, m.Machine, spec, old) // it fails for the same reason, if at all
 		}
 	case len(old.Disks) != len(spec.Disks):
 		err = g.Detach(ctx, g.host.Core)
 	}
-	if errors.Is(err, plug.ErrKept) {
+	if errors.Is(err, vm.ErrKept) {
 		return api.Errorf(api.Conflict, "change %s: %v", old.Name, err).WithHint("It stays as it was. Free that in the guest, or stop the guest.")
 	}
 	if err != nil {

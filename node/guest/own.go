@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/events"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/run"
-	"vmctl/node/standby"
 	"vmctl/node/state"
 	"vmctl/vm"
 )
@@ -94,14 +94,14 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 }
 
 // way is how the attempt has a guest that was taken over go on.
-func (g *Guest) way() standby.Way {
+func (g *Guest) way() replication.Way {
 	switch {
 	case g.attempt == nil:
-		return standby.Stay
-	case g.attempt.How == recovery.Resume:
-		return standby.Resume
+		return replication.Stay
+	case g.attempt.How == scheduler.Resume:
+		return replication.Resume
 	}
-	return standby.Boot
+	return replication.Boot
 }
 
 // waitAllowed waits for a lease, the planner's word, which becomes the attempt,
@@ -158,7 +158,7 @@ func (g *Guest) leased() bool {
 
 // begin makes an allowed start the attempt, unless it was withdrawn, or is not wanted
 // any more. Who wants the guest stopped from now on waits for it.
-func (g *Guest) begin(plan *recovery.Start) (begun bool) {
+func (g *Guest) begin(plan *scheduler.Start) (begun bool) {
 	g.Change(func(s *state.State) {
 		if begun = s.Plan == plan && s.Wanted() && !s.Copying; begun {
 			s.Plan, g.attempt, s.Starting = nil, plan, true
@@ -214,17 +214,17 @@ func (g *Guest) failed(err error) {
 	attempt, name := g.attempt, g.Name()
 	switch {
 	case attempt != nil && errors.Is(err, run.ErrUnleased):
-		g.host.Planner.Tell(recovery.Ended{ID: ha.GuestID(g.ID)})
+		g.host.Planner.Tell(scheduler.Ended{ID: ha.GuestID(g.ID)})
 		return
-	case attempt != nil && (errors.Is(err, vm.ErrLacks) || attempt.How == recovery.Resume && errors.Is(err, syscall.ENOSPC)):
+	case attempt != nil && (errors.Is(err, vm.ErrLacks) || attempt.How == scheduler.Resume && errors.Is(err, syscall.ENOSPC)):
 		// What the host lacks says nothing against the guest or its checkpoint: it is
 		// waited for, and no attempt is counted.
 		g.host.Alarms.Set(alarmStart, name, true, err.Error())
 		g.Change(func(s *state.State) { s.Failure, s.Hold = err.Error(), time.Now().Add(time.Second) })
-		g.host.Planner.Tell(recovery.Ended{ID: ha.GuestID(g.ID)})
+		g.host.Planner.Tell(scheduler.Ended{ID: ha.GuestID(g.ID)})
 		return
-	case attempt != nil && attempt.How == recovery.Resume: // it is booted next
-		g.host.Planner.Tell(recovery.Failed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
+	case attempt != nil && attempt.How == scheduler.Resume: // it is booted next
+		g.host.Planner.Tell(scheduler.Failed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
 		return
 	}
 	g.host.Journal.Record(events.Warning, "start-failed", name, err.Error())
@@ -236,6 +236,6 @@ func (g *Guest) failed(err error) {
 		}
 	})
 	if attempt != nil {
-		g.host.Planner.Tell(recovery.Failed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
+		g.host.Planner.Tell(scheduler.Failed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
 	}
 }

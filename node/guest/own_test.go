@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
@@ -24,22 +24,22 @@ func TestFullDiskDoesNotCostTheMemory(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		err    error
-		next   recovery.How
+		next   scheduler.How
 		waits  bool
 		alarms []string
 		told   []string
 	}{
-		{"full disk", full, recovery.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}}, // as long as it lasts
-		{"no bridge yet", fmt.Errorf("resume web: %w", vm.ErrLacks), recovery.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}},
-		{"bad state", errors.New("load the device state: QEMU says no"), recovery.Restart, false, nil, nil},
+		{"full disk", full, scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}}, // as long as it lasts
+		{"no bridge yet", fmt.Errorf("resume web: %w", vm.ErrLacks), scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}},
+		{"bad state", errors.New("load the device state: QEMU says no"), scheduler.Restart, false, nil, nil},
 	} {
 		g := newOne(t, "a")
-		planner := recovery.New("a", recovery.DefaultTiming())
+		planner := scheduler.New("a", scheduler.DefaultTiming())
 		now := ha.Time(time.Minute)
-		facts := recovery.Guest{ID: ha.GuestID(g.ID), Name: "web", Run: true, Mine: true, Epoch: 4, Covered: true, Taking: true, Resumable: true,
-			Policy: recovery.Policy{Attempts: 3}}
+		facts := scheduler.Guest{ID: ha.GuestID(g.ID), Name: "web", Run: true, Mine: true, Epoch: 4, Covered: true, Taking: true, Resumable: true,
+			Policy: scheduler.Policy{Attempts: 3}}
 		first := nextStart(t, planner, now, facts)
-		if first == nil || first.How != recovery.Resume {
+		if first == nil || first.How != scheduler.Resume {
 			t.Fatalf("%s: the first start is %+v", c.name, first)
 		}
 		g.attempt = first
@@ -53,9 +53,9 @@ func TestFullDiskDoesNotCostTheMemory(t *testing.T) {
 		if c.waits && held.Failure != c.err.Error() {
 			t.Errorf("%s: people are told %q", c.name, held.Failure)
 		}
-		var second *recovery.Start
+		var second *scheduler.Start
 		for _, event := range g.planned.events {
-			if _, fact := event.(recovery.Guest); fact {
+			if _, fact := event.(scheduler.Guest); fact {
 				continue // of this test's node, which has no lease
 			}
 			second = nextStart(t, planner, now, event)
@@ -68,11 +68,11 @@ func TestFullDiskDoesNotCostTheMemory(t *testing.T) {
 }
 
 // nextStart is the start that follows from an event and a tick later.
-func nextStart(t *testing.T, p *recovery.Planner, now ha.Time, event recovery.Event) (start *recovery.Start) {
+func nextStart(t *testing.T, p *scheduler.Planner, now ha.Time, event scheduler.Event) (start *scheduler.Start) {
 	t.Helper()
-	for _, step := range []recovery.Event{event, recovery.Tick{}} {
+	for _, step := range []scheduler.Event{event, scheduler.Tick{}} {
 		for _, action := range p.Step(now, step) {
-			if s, ok := action.(recovery.Start); ok {
+			if s, ok := action.(scheduler.Start); ok {
 				start = &s
 			}
 		}

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/state"
@@ -44,7 +44,7 @@ func (g *Guest) clean(ctx context.Context, gone func(*Guest)) {
 		return // the next agent goes on
 	}
 	gone(g)
-	g.host.Planner.Tell(recovery.Gone{ID: ha.GuestID(g.ID)})
+	g.host.Planner.Tell(scheduler.Gone{ID: ha.GuestID(g.ID)})
 	g.host.Alarms.Forget(g.Name())
 	if g.Now().Left {
 		g.tellLeft()

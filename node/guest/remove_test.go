@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/state"
 )
 
@@ -17,7 +17,7 @@ func TestRemovedStaysAway(t *testing.T) {
 	g.Forget()
 	g.live(t.Context(), func(*Guest) {})
 	g.Change(func(s *state.State) { s.Alarm = "one that was about it" })
-	if last := g.planned.events[len(g.planned.events)-1]; last != (recovery.Gone{ID: "11111111-2222-4333-8444-555555555555"}) {
+	if last := g.planned.events[len(g.planned.events)-1]; last != (scheduler.Gone{ID: "11111111-2222-4333-8444-555555555555"}) {
 		t.Errorf("the last word is %+v", last)
 	}
 }

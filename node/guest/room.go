@@ -6,14 +6,14 @@ import (
 	"vmctl/node/state"
 	"vmctl/snapshot/memory"
 	"vmctl/vm/disk"
-	"vmctl/vm/headroom"
+	"vmctl/vm/host"
 )
 
 // Copies are the memory images that this host holds of the peer's guests. One goes when its owner
 // knows: its next checkpoint is refused.
-func (a *All) Copies() (list []headroom.Copy) {
+func (a *All) Copies() (list []host.Copy) {
 	for _, g := range a.List() {
-		list = append(list, headroom.Copy{Guest: g.ID, Bytes: copyHere(g.Now())})
+		list = append(list, host.Copy{Guest: g.ID, Bytes: copyHere(g.Now())})
 	}
 	return list
 }
@@ -27,13 +27,13 @@ func copyHere(now state.State) int64 {
 }
 
 // Room is what this host can spare for a copy of a guest's memory.
-func Room(budget *headroom.Budget, g *state.Guest) int64 {
+func Room(budget *host.Budget, g *state.Guest) int64 {
 	return budget.Room(g.ID, copyHere(g.Now()) > 0, time.Now())
 }
 
 // RoomForImage is room for one that is a file among the guests' memory. What the others
 // there have not touched yet is theirs: a guest that finds no room for a page dies.
-func (a *All) RoomForImage(budget *headroom.Budget, g *state.Guest) int64 {
+func (a *All) RoomForImage(budget *host.Budget, g *state.Guest) int64 {
 	room := Room(budget, g)
 	if free, err := disk.Free(a.host.RAMDir); err == nil {
 		room = min(room, max(0, free-a.promised(g.ID)))

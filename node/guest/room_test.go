@@ -13,7 +13,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
-	"vmctl/vm/headroom"
+	"vmctl/vm/host"
 )
 
 // TestWhole goes by the replica at the owner, and by the lease core at its peer: there
@@ -68,12 +68,12 @@ func TestWhole(t *testing.T) {
 // what the guests that run here, and other replicas, may still write.
 func TestImageLeavesRoomForGuests(t *testing.T) {
 	dir := t.TempDir()
-	host := &Host{RAMDir: dir, Planner: &planned{}, State: state.Host{
+	hostInfo := &Host{RAMDir: dir, Planner: &planned{}, State: state.Host{
 		Name: "a", Layout: func(id string) vm.Layout { return vm.NewLayout("/s", "/r", dir, id) }, Log: slog.New(slog.DiscardHandler),
 	}}
-	all, budget := NewAll(host), headroom.NewBudget(0)
+	all, budget := NewAll(hostInfo), host.NewBudget(0)
 	add := func(id string, size vm.Size, level string, change func(*state.State)) *Guest {
-		g := New(host, id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.Place{})
+		g := New(hostInfo, id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.Place{})
 		g.Guest.Place("b", 1)
 		g.Change(change)
 		all.Add(g)

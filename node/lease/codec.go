@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"vmctl/ha"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
 
@@ -77,7 +77,7 @@ func (d *Decoder) Message(kind wire.Kind, body []byte) (ha.Message, error) {
 		return nil, err
 	}
 	if message.Sender() != d.from {
-		return nil, fmt.Errorf("lease connection of %s carries a message of %s: %w", d.from, message.Sender(), peer.ErrStranger)
+		return nil, fmt.Errorf("lease connection of %s carries a message of %s: %w", d.from, message.Sender(), transport.ErrStranger)
 	}
 	switch kind {
 	case kindHeartbeat:

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
 
@@ -322,7 +322,7 @@ func FuzzDecode(f *testing.F) {
 		switch {
 		case err == nil && message.Sender() != "a":
 			t.Errorf("taken from %q", message.Sender())
-		case err != nil && !errors.Is(err, wire.ErrMalformed) && !errors.Is(err, peer.ErrStranger):
+		case err != nil && !errors.Is(err, wire.ErrMalformed) && !errors.Is(err, transport.ErrStranger):
 			t.Errorf("an error of no class: %v", err)
 		}
 	})

@@ -3,19 +3,19 @@ package records
 import (
 	"time"
 
-	"vmctl/snapshot/retention"
+	"vmctl/snapshot/schedule"
 )
 
 // BackupPlan says when guests are backed up to a place by themselves, and which of their
 // backups stay there.
 type BackupPlan struct {
-	Place    string           `msgpack:"place"`
-	VM       string           `msgpack:"vm,omitempty"` // empty: all guests that have no plan of their own there
-	Schedule string           `msgpack:"schedule"`     // empty: only by hand
-	Keep     retention.Policy `msgpack:"keep"`
-	NoMemory bool             `msgpack:"no_memory,omitempty"`
-	Quiesce  bool             `msgpack:"quiesce,omitempty"`
-	Since    time.Time        `msgpack:"since"` // runs before are not missed ones
+	Place    string          `msgpack:"place"`
+	VM       string          `msgpack:"vm,omitempty"` // empty: all guests that have no plan of their own there
+	Schedule string          `msgpack:"schedule"`     // empty: only by hand
+	Keep     schedule.Policy `msgpack:"keep"`
+	NoMemory bool            `msgpack:"no_memory,omitempty"`
+	Quiesce  bool            `msgpack:"quiesce,omitempty"`
+	Since    time.Time       `msgpack:"since"` // runs before are not missed ones
 }
 
 // BackupTrial is the last try to start a backup.

@@ -7,19 +7,17 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"vmctl/vm"
-	"vmctl/vm/cdrom"
-	"vmctl/vm/limits"
-	"vmctl/vm/seed"
+	"vmctl/vm/cloudinit"
 )
 
 // Hardware names what device state belongs to: the parts of a spec that change the
 // machine. Both nodes compare it, so its making does not change.
 func Hardware(spec vm.Spec) []byte {
 	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false
-	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, cdrom.Empty(spec.CDROMs)
-	spec.Limits = limits.Limits{}
+	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.Empty(spec.CDROMs)
+	spec.Limits = vm.Limits{}
 	if spec.CloudInit != nil { // what the disk says is no part of any state
-		spec.CloudInit = new(seed.CloudInit)
+		spec.CloudInit = new(cloudinit.CloudInit)
 	}
 	data, err := msgpack.Marshal(spec)
 	if err != nil {

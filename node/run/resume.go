@@ -9,7 +9,6 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
-	"vmctl/vm/output"
 )
 
 // Saved is the state of a guest at one instant that a QEMU is to go on from.
@@ -131,7 +130,7 @@ func Silence(ctx context.Context, g *state.Guest, m *state.Machine) (err error) 
 	if !silent(g) {
 		return nil
 	}
-	if m.Gate, err = output.Hold(ctx, m.Machine); err != nil {
+	if m.Gate, err = vm.Hold(ctx, m.Machine); err != nil {
 		return fmt.Errorf("%w: %w", vm.ErrLacks, err)
 	}
 	return nil

@@ -11,7 +11,6 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
-	"vmctl/vm/limits"
 )
 
 // Runner starts the machines of this host.
@@ -102,7 +101,7 @@ func MapFile(l vm.Layout) string { return filepath.Join(l.Runtime, "dirty.map") 
 // and what a killed agent had made for it.
 func (r *Runner) Sweep(g *state.Guest) {
 	r.Forget(g)
-	limits.Sweep()
+	vm.Sweep()
 	if err := vm.Clean(r.Platform, g.Spec(), g.Layout, false); err != nil {
 		g.Log.Warn("cannot remove all files of the stopped guest", "error", err)
 	}

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/vm/usage"
+	"vmctl/vm"
 )
 
 const (
@@ -18,13 +18,13 @@ const (
 // Lately is what was heard of a QEMU, which spares asking it and its guard for every scrape.
 type Lately struct {
 	mu            sync.Mutex
-	disks         *usage.Disks
+	disks         *vm.UsageDisks
 	runs, changed time.Time
 }
 
 // Answered notes what QEMU has said of its disks; nil: it does not answer. An older answer does not
 // replace a newer one: a counter that falls is taken to have begun anew.
-func (l *Lately) Answered(disks *usage.Disks) {
+func (l *Lately) Answered(disks *vm.UsageDisks) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if disks == nil || l.disks == nil || disks.Asked.After(l.disks.Asked) {
@@ -33,7 +33,7 @@ func (l *Lately) Answered(disks *usage.Disks) {
 }
 
 // Disks is that; nil: QEMU has to be asked.
-func (l *Lately) Disks(now time.Time) *usage.Disks {
+func (l *Lately) Disks(now time.Time) *vm.UsageDisks {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.disks == nil || now.Sub(l.disks.Asked) >= disksFor {

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/vm/usage"
+	"vmctl/vm"
 )
 
 // TestLately: a guest is taken to run only while its QEMU answers and has told of no change.
@@ -17,22 +17,22 @@ func TestLately(t *testing.T) {
 			t.Errorf("%s: it runs: %t", why, !runs)
 		}
 	}
-	l.Answered(&usage.Disks{Asked: at(0)})
+	l.Answered(&vm.UsageDisks{Asked: at(0)})
 	want(0, false, "never asked")
 	l.Ran(at(0))
 	want(1, true, "just asked")
 	want(15, false, "it has not answered for long")
 	l.Answered(nil)
 	want(5, false, "it does not answer")
-	l.Answered(&usage.Disks{Asked: at(5)})
+	l.Answered(&vm.UsageDisks{Asked: at(5)})
 	want(5, true, "it answers again")
-	if l.Answered(&usage.Disks{Asked: at(4)}); !l.Disks(at(5)).Asked.Equal(at(5)) {
+	if l.Answered(&vm.UsageDisks{Asked: at(4)}); !l.Disks(at(5)).Asked.Equal(at(5)) {
 		t.Error("an older answer has replaced a newer one")
 	}
 	l.Changed(at(6))
 	l.Ran(at(5))
 	want(6, false, "paused while it was asked")
 	l.Ran(at(7))
-	l.Answered(&usage.Disks{Asked: at(70)})
+	l.Answered(&vm.UsageDisks{Asked: at(70)})
 	want(70, false, "asked long ago")
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/task"
-	"vmctl/vm/keyboard"
+	"vmctl/vm"
 )
 
 // ErrTaken says that somebody else has the guest's serial line.
@@ -50,5 +50,5 @@ func (m *Machine) Screen(ctx context.Context, socket string) (io.ReadWriteCloser
 	if err != nil {
 		return nil, err
 	}
-	return keyboard.Between(ctx, m, conn), nil
+	return vm.Between(ctx, m, conn), nil
 }

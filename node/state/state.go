@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/recovery"
+	"vmctl/ha/scheduler"
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/snapshot/checkpoint"
@@ -42,7 +42,7 @@ type State struct {
 	Verdict  ha.Note
 
 	// What the planner of starts decided.
-	Plan *recovery.Start // allowed, not begun yet
+	Plan *scheduler.Start // allowed, not begun yet
 
 	// What is here.
 	Machine   *Machine              // nil: no QEMU

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"vmctl/node/api"
-	"vmctl/node/web/access"
 )
 
 // Auditor records what the console refuses. The agent records the calls that reach its socket.
@@ -45,6 +44,6 @@ func (s *Server) sameOrigin(next http.Handler) http.Handler {
 }
 
 // as returns the request with a context in which calls to the agent are made in the person's name.
-func as(who access.Person, r *http.Request) *http.Request {
+func as(who Person, r *http.Request) *http.Request {
 	return r.WithContext(api.WithCaller(r.Context(), api.Caller{User: who.Name, Address: r.RemoteAddr}))
 }

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/vm/text"
+	"vmctl/vm/parse"
 )
 
 // certificateLife is the longest that Apple's systems take.
@@ -46,8 +46,8 @@ func (s *Server) certificate(options api.ConsoleOptions) (*tls.Certificate, erro
 
 func load(public, private string) (*tls.Certificate, error) {
 	var pair tls.Certificate
-	chain, err := text.ReadFile(public)
-	key, failed := text.ReadFile(private)
+	chain, err := parse.ReadFile(public)
+	key, failed := parse.ReadFile(private)
 	if err = cmp.Or(err, failed); err == nil {
 		pair, err = tls.X509KeyPair(chain, key)
 	}

@@ -14,7 +14,6 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/api/openapi"
 	"vmctl/node/task"
-	"vmctl/node/web/access"
 )
 
 // policy lets styles be inline, which the terminal needs; no script is.
@@ -113,22 +112,22 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	from, _ := netip.ParseAddrPort(r.RemoteAddr)
 	switch secret, err := s.LogIn(ctx, from.Addr(), in.Name, in.Secret); {
-	case errors.Is(err, access.ErrTooMany):
+	case errors.Is(err, ErrTooMany):
 		s.loginFailed(r, in.Name, err)
-		w.Header().Set("Retry-After", fmt.Sprint(access.Lockout.Seconds()))
+		w.Header().Set("Retry-After", fmt.Sprint(Lockout.Seconds()))
 		refuse(w, http.StatusTooManyRequests, api.Errorf(unknown, "%v", err))
 	case err != nil:
 		s.loginFailed(r, in.Name, err)
 		refuse(w, http.StatusUnauthorized, api.Errorf(unknown, "%v", err))
 	default:
-		http.SetCookie(w, cookie(r, secret, int(access.SessionLife.Seconds())))
+		http.SetCookie(w, cookie(r, secret, int(SessionLife.Seconds())))
 		who, _ := s.Who(secret)
 		answer(w, http.StatusOK, who)
 	}
 }
 
 // only serves who has a role, for as long as they do.
-func (s *Server) only(role api.Role, serve func(http.ResponseWriter, *http.Request, access.Person)) http.HandlerFunc {
+func (s *Server) only(role api.Role, serve func(http.ResponseWriter, *http.Request, Person)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		secret := secretOf(r)
 		who, ok := s.Who(secret)

@@ -17,11 +17,10 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/task"
-	"vmctl/node/web/access"
 )
 
 // passOn has the agent's socket answer.
-func (s *Server) passOn(w http.ResponseWriter, r *http.Request, who access.Person) {
+func (s *Server) passOn(w http.ResponseWriter, r *http.Request, who Person) {
 	// Read here: the server closes it with the first word of the answer.
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
 	if err != nil {
@@ -104,7 +103,7 @@ func hide(value any) {
 }
 
 // line joins a browser to a guest's screen or serial line.
-func (s *Server) line(w http.ResponseWriter, r *http.Request, _ access.Person) {
+func (s *Server) line(w http.ResponseWriter, r *http.Request, _ Person) {
 	socket, err := websocket.Accept(w, r, nil) // of this origin only
 	if err != nil {
 		return // it has said why

@@ -16,7 +16,6 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/node/task"
-	"vmctl/node/web/access"
 )
 
 const (
@@ -26,7 +25,7 @@ const (
 
 // Server implements api.Gatekeeper.
 type Server struct {
-	*access.Keys
+	*Keys
 	Options records.Settings[api.ConsoleOptions]
 	Socket  string // of the API
 	Dir     string // for its own certificate
@@ -125,7 +124,7 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 		host = s.nameIn(certificate.Leaf)
 	}
 	return api.ConsoleLink{
-		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.Link(), Expires: api.Time{Time: time.Now().Add(access.LinkLife)},
+		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.Link(), Expires: api.Time{Time: time.Now().Add(LinkLife)},
 		Fingerprint: strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(certificate.Leaf.Raw)), " ", ":"),
 	}, nil
 }

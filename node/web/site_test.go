@@ -17,7 +17,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/records"
-	"vmctl/node/web/access"
 	"vmctl/store"
 )
 
@@ -55,7 +54,7 @@ func newSite(t *testing.T, agent http.HandlerFunc) *site {
 	t.Cleanup(func() { db.Close() })
 	record := func(_, _ string) {}
 	s := &site{t: t, Server: &Server{
-		Keys: access.New(db, func() {}, record), Options: records.Settings[api.ConsoleOptions]{DB: db, Kind: "console"},
+		Keys: New(db, func() {}, record), Options: records.Settings[api.ConsoleOptions]{DB: db, Kind: "console"},
 		Socket: filepath.Join(dir, "api"), Dir: dir, Record: record, Alarm: func(bool, string) {}, Log: slog.New(slog.DiscardHandler),
 	}}
 	s.Keys.Rounds = 1

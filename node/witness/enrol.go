@@ -10,14 +10,14 @@ import (
 	"github.com/google/uuid"
 
 	"vmctl/node/api"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 
 // Enrol implements porter.House: it takes a cluster in, if its token is the one
 // given out.
-func (w *Witness) Enrol(request peer.EnrolRequest) error {
+func (w *Witness) Enrol(request transport.EnrolRequest) error {
 	if err := checkRequest(request); err != nil {
 		return err
 	}
@@ -43,7 +43,7 @@ func (w *Witness) Enrol(request peer.EnrolRequest) error {
 // keys under which leases are stored, so only its canonical form is taken:
 // another might reach into a second cluster's. The porter has read the
 // certificate.
-func checkRequest(request peer.EnrolRequest) error {
+func checkRequest(request transport.EnrolRequest) error {
 	if id, err := uuid.Parse(request.Cluster); err != nil || id.String() != request.Cluster {
 		return refuse(api.Usage, "the request has no cluster id")
 	}
@@ -59,7 +59,7 @@ func checkRequest(request peer.EnrolRequest) error {
 
 // unclaimed refuses an id that another authority has enrolled: whoever holds a
 // token must not get at a cluster that is here already.
-func (w *Witness) unclaimed(request peer.EnrolRequest) error {
+func (w *Witness) unclaimed(request transport.EnrolRequest) error {
 	known, err := w.stored(request.Cluster)
 	switch {
 	case errors.Is(err, store.ErrNotFound):

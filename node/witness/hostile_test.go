@@ -11,7 +11,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/lease"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 )
 
 // ends says whether the witness ends a connection.
@@ -29,10 +29,10 @@ func (v *voter) ends() bool {
 }
 
 // two enrols two clusters; the first is the hostile one of each test.
-func two(t *testing.T, dir, addr string) (evil, good *peer.Identity) {
+func two(t *testing.T, dir, addr string) (evil, good *transport.Identity) {
 	t.Helper()
 	evil, good = found(t, "evil", "a"), found(t, "good", "a")
-	for _, id := range []*peer.Identity{evil, good} {
+	for _, id := range []*transport.Identity{evil, good} {
 		if err := enrol(id, addr, readToken(t, dir)); err != nil {
 			t.Fatal(err)
 		}

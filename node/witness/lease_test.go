@@ -8,7 +8,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/lease"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
 
@@ -23,13 +23,13 @@ func listen(t *testing.T) net.Listener {
 
 // voter is a node that speaks the lease protocol by hand.
 type voter struct {
-	id   *peer.Identity
+	id   *transport.Identity
 	conn *wire.Conn
 	in   lease.Decoder
 	seq  uint64
 }
 
-func dial(t *testing.T, id *peer.Identity, addr, dir string) *voter {
+func dial(t *testing.T, id *transport.Identity, addr, dir string) *voter {
 	t.Helper()
 	served(addr)
 	conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
@@ -41,11 +41,11 @@ func dial(t *testing.T, id *peer.Identity, addr, dir string) *voter {
 }
 
 func witnessID(t *testing.T, dir string) ha.NodeID {
-	return ha.NodeID(peer.WitnessID(readToken(t, dir).Fingerprint))
+	return ha.NodeID(transport.WitnessID(readToken(t, dir).Fingerprint))
 }
 
-func remote(t *testing.T, addr, dir string) peer.Remote {
-	return peer.Remote{Addr: addr, Fingerprint: readToken(t, dir).Fingerprint}
+func remote(t *testing.T, addr, dir string) transport.Remote {
+	return transport.Remote{Addr: addr, Fingerprint: readToken(t, dir).Fingerprint}
 }
 
 // Kinds of the lease protocol, as they travel.
@@ -116,7 +116,7 @@ func TestClustersDoNotMix(t *testing.T) {
 	dir := t.TempDir()
 	addr, stop := start(t, dir)
 	shop, bank := found(t, "shop", "a"), found(t, "bank", "a") // both have a node a and a guest g
-	for _, id := range []*peer.Identity{shop, bank} {
+	for _, id := range []*transport.Identity{shop, bank} {
 		if err := enrol(id, addr, readToken(t, dir)); err != nil {
 			t.Fatal(err)
 		}
@@ -154,7 +154,7 @@ func TestStrangersAreRefused(t *testing.T) {
 
 	posing := *evil
 	posing.Cluster = shop.Cluster // the certificate stays its own
-	for name, id := range map[string]*peer.Identity{"another cluster": evil, "another authority": &posing} {
+	for name, id := range map[string]*transport.Identity{"another cluster": evil, "another authority": &posing} {
 		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
 		if err == nil {
 			conn.Close()

@@ -7,7 +7,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/lease"
-	"vmctl/node/peer/record"
+	"vmctl/node/transport/record"
 	"vmctl/node/witness/porter"
 	"vmctl/snapshot/wire"
 	"vmctl/vm/guard"

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/ha"
-	"vmctl/node/peer/record"
+	"vmctl/node/transport/record"
 	"vmctl/snapshot/wire"
 	"vmctl/vm/guard"
 )

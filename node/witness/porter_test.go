@@ -15,7 +15,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/lease"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 )
 
 // porters are the child processes of this one that make handshakes.
@@ -66,7 +66,7 @@ func knock(t *testing.T, addr string) (conn net.Conn, pid int) {
 }
 
 // reaches dials until there is an answer: a node does so for good.
-func reaches(t *testing.T, id *peer.Identity, addr, dir string, within time.Duration) *voter {
+func reaches(t *testing.T, id *transport.Identity, addr, dir string, within time.Duration) *voter {
 	t.Helper()
 	for began := time.Now(); ; {
 		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())

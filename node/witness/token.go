@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"vmctl/node/api"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 )
 
 // tokenFile holds the token that enrols the next cluster. It is replaced when
@@ -33,15 +33,15 @@ func (w *Witness) ensureToken() error {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	token, err := peer.ParseToken(text, peer.WitnessToken)
-	if err == nil && bytes.Equal(token.Fingerprint, peer.Fingerprint(w.self.Cert)) {
+	token, err := transport.ParseToken(text, transport.WitnessToken)
+	if err == nil && bytes.Equal(token.Fingerprint, transport.Fingerprint(w.self.Cert)) {
 		return nil
 	}
 	return w.newToken()
 }
 
 func (w *Witness) newToken() error {
-	token, err := peer.NewToken(peer.WitnessToken, w.self.Cert)
+	token, err := transport.NewToken(transport.WitnessToken, w.self.Cert)
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (w *Witness) useToken(secret []byte, check func() error) error {
 	if err != nil {
 		return err
 	}
-	token, err := peer.ParseToken(text, peer.WitnessToken)
+	token, err := transport.ParseToken(text, transport.WitnessToken)
 	if err != nil {
 		return fmt.Errorf("the token file of the witness is damaged; remove the file and restart the witness: %w", err)
 	}

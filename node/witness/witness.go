@@ -18,7 +18,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/node/witness/porter"
 	"vmctl/store"
 )
@@ -38,7 +38,7 @@ func (c *Config) check() error {
 		return api.Errorf(api.Usage, "start the witness: --state-dir is empty")
 	}
 	if _, port, err := net.SplitHostPort(c.Listen); err != nil || port == "" {
-		return api.Errorf(api.Usage, "start the witness: --listen: %v", peer.CheckAddr(c.Listen, peer.WitnessPort))
+		return api.Errorf(api.Usage, "start the witness: --listen: %v", transport.CheckAddr(c.Listen, transport.WitnessPort))
 	}
 	if c.Name == "" || len(c.Name) > maxName || strings.ContainsFunc(c.Name, unicode.IsControl) {
 		return api.Errorf(api.Usage, "start the witness: --name %q is not a name of 1 to %d characters", c.Name, maxName)
@@ -214,11 +214,11 @@ func (w *Witness) begin() error {
 }
 
 func newSelf(name string) (selfRecord, error) {
-	cert, key, err := peer.NewWitnessPair(name)
+	cert, key, err := transport.NewWitnessPair(name)
 	if err != nil {
 		return selfRecord{}, err
 	}
-	return selfRecord{ID: peer.WitnessID(peer.Fingerprint(cert)), Name: name, Cert: cert, Key: key}, nil
+	return selfRecord{ID: transport.WitnessID(transport.Fingerprint(cert)), Name: name, Cert: cert, Key: key}, nil
 }
 
 var errUnknown = errors.New("this witness does not know the cluster")

@@ -20,7 +20,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/node/witness/porter"
 	"vmctl/snapshot/wire"
 )
@@ -118,13 +118,13 @@ func startWith(t *testing.T, config Config) (addr string, stop func()) {
 	return addr, stop
 }
 
-func readToken(t *testing.T, dir string) peer.Token {
+func readToken(t *testing.T, dir string) transport.Token {
 	t.Helper()
 	text, err := ReadToken(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	token, err := peer.ParseToken(text, peer.WitnessToken)
+	token, err := transport.ParseToken(text, transport.WitnessToken)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,9 +132,9 @@ func readToken(t *testing.T, dir string) peer.Token {
 }
 
 // found makes the first node of a cluster.
-func found(t *testing.T, name, node string) *peer.Identity {
+func found(t *testing.T, name, node string) *transport.Identity {
 	t.Helper()
-	id, err := peer.Found(uuid.NewString(), name, node)
+	id, err := transport.Found(uuid.NewString(), name, node)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,14 +142,14 @@ func found(t *testing.T, name, node string) *peer.Identity {
 }
 
 // second makes another node of the cluster, as a join does.
-func second(t *testing.T, id *peer.Identity, node string) *peer.Identity {
+func second(t *testing.T, id *transport.Identity, node string) *transport.Identity {
 	t.Helper()
-	token := peer.Token{Kind: peer.JoinToken, Secret: make([]byte, 20), Fingerprint: peer.Fingerprint(id.CACert)}
-	gate := peer.NodeGate{Identity: func() *peer.Identity { return id }, Member: func(string) error { return nil }}
-	server := &peer.Server{Self: id.Node, Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]peer.Handler{
-		peer.PurposeJoin: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
-			var request peer.JoinRequest
-			_ = peer.Answer(conn, &request, func() (any, error) { return id.Admit(request, nil) })
+	token := transport.Token{Kind: transport.JoinToken, Secret: make([]byte, 20), Fingerprint: transport.Fingerprint(id.CACert)}
+	gate := transport.NodeGate{Identity: func() *transport.Identity { return id }, Member: func(string) error { return nil }}
+	server := &transport.Server{Self: id.Node, Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]transport.Handler{
+		transport.PurposeJoin: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
+			var request transport.JoinRequest
+			_ = transport.Answer(conn, &request, func() (any, error) { return id.Admit(request, nil) })
 		},
 	}}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -157,7 +157,7 @@ func second(t *testing.T, id *peer.Identity, node string) *peer.Identity {
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(ctx, listener) }()
 	defer func() { cancel(); <-done }()
-	other, _, err := peer.Join(ctx, listener.Addr().String(), token, node, "")
+	other, _, err := transport.Join(ctx, listener.Addr().String(), token, node, "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -190,8 +190,8 @@ func TestEnrolOnce(t *testing.T) {
 		t.Errorf("a cluster that enrols again: %v", err)
 	}
 	elsewhere := token
-	elsewhere.Fingerprint = peer.Fingerprint(shop.Cert)
-	if err := enrol(shop, addr, elsewhere); !errors.Is(err, peer.ErrStranger) {
+	elsewhere.Fingerprint = transport.Fingerprint(shop.Cert)
+	if err := enrol(shop, addr, elsewhere); !errors.Is(err, transport.ErrStranger) {
 		t.Errorf("a token of another witness: %v", err)
 	}
 }
@@ -210,7 +210,7 @@ func served(addr string) {
 	_, _ = conn.Read(make([]byte, 1))
 }
 
-func enrol(id *peer.Identity, addr string, token peer.Token) error {
+func enrol(id *transport.Identity, addr string, token transport.Token) error {
 	served(addr)
 	_, err := id.Enrol(context.Background(), addr, token)
 	return err
@@ -232,13 +232,13 @@ func TestEnrolmentsThatReachForOthers(t *testing.T) {
 	if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 		t.Fatal(err)
 	}
-	for name, change := range map[string]func(*peer.Sealed){
-		"the id of another cluster":    func(s *peer.Sealed) { s.Cluster = shop.Cluster },
-		"an id inside another's keys":  func(s *peer.Sealed) { s.Cluster = shop.Cluster + "/x" },
-		"an id in another form":        func(s *peer.Sealed) { s.Cluster = strings.ToUpper(s.Cluster) },
-		"no id":                        func(s *peer.Sealed) { s.Cluster = "" },
-		"no name":                      func(s *peer.Sealed) { s.ClusterName = "" },
-		"a name that moves the cursor": func(s *peer.Sealed) { s.ClusterName = "\x1b[2J" },
+	for name, change := range map[string]func(*transport.Sealed){
+		"the id of another cluster":    func(s *transport.Sealed) { s.Cluster = shop.Cluster },
+		"an id inside another's keys":  func(s *transport.Sealed) { s.Cluster = shop.Cluster + "/x" },
+		"an id in another form":        func(s *transport.Sealed) { s.Cluster = strings.ToUpper(s.Cluster) },
+		"no id":                        func(s *transport.Sealed) { s.Cluster = "" },
+		"no name":                      func(s *transport.Sealed) { s.ClusterName = "" },
+		"a name that moves the cursor": func(s *transport.Sealed) { s.ClusterName = "\x1b[2J" },
 	} {
 		stranger := *found(t, "evil", "a")
 		change(&stranger.Sealed)
@@ -266,7 +266,7 @@ func TestStateDirectory(t *testing.T) {
 	}
 	stop()
 	_, stop = start(t, dir)
-	if again := readToken(t, dir); peer.WitnessID(again.Fingerprint) != peer.WitnessID(first.Fingerprint) || string(again.Secret) != string(first.Secret) {
+	if again := readToken(t, dir); transport.WitnessID(again.Fingerprint) != transport.WitnessID(first.Fingerprint) || string(again.Secret) != string(first.Secret) {
 		t.Error("a restart changed the witness's id or its token")
 	}
 	stop()
@@ -275,14 +275,14 @@ func TestStateDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, stop = start(t, dir)
-		if again := readToken(t, dir); peer.WitnessID(again.Fingerprint) != peer.WitnessID(first.Fingerprint) {
+		if again := readToken(t, dir); transport.WitnessID(again.Fingerprint) != transport.WitnessID(first.Fingerprint) {
 			t.Errorf("token file %q: another id", damaged)
 		}
 		stop()
 	}
 	other := t.TempDir()
 	_, _ = start(t, other)
-	if id := peer.WitnessID(readToken(t, other).Fingerprint); id == peer.WitnessID(first.Fingerprint) {
+	if id := transport.WitnessID(readToken(t, other).Fingerprint); id == transport.WitnessID(first.Fingerprint) {
 		t.Error("a new state directory has the old id")
 	}
 	info, err := os.Stat(filepath.Join(other, tokenFile))

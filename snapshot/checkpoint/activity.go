@@ -12,14 +12,14 @@ import (
 
 	"vmctl/snapshot/ledger"
 	"vmctl/snapshot/nbd"
-	"vmctl/vm/blocks"
+	"vmctl/vm"
 	"vmctl/vm/guard"
 )
 
 // ActivityConfig describes how a guest's writes are tracked besides the mirrors.
 type ActivityConfig struct {
 	Ledger   *ledger.Ledger
-	Tracking *blocks.Tracking
+	Tracking *vm.Tracking
 	// Watch connects to the guard's sentinel.
 	Watch func(context.Context) (io.Closer, error)
 	// HotSet returns the limit of the hot set in bytes.
@@ -138,7 +138,7 @@ func (a *activityLogger) run(ctx context.Context) {
 		} else {
 			a.log.Warn("the guest runs without an activity log", "error", errors.Join(err, a.drop(err.Error())))
 		}
-		for errors.Is(err, blocks.ErrNoFilter) || errors.Is(err, guard.ErrNoSentinel) {
+		for errors.Is(err, vm.ErrNoFilter) || errors.Is(err, guard.ErrNoSentinel) {
 			if !sleep(ctx, coolAfter) {
 				return
 			}

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"vmctl/snapshot/replicator"
+	"vmctl/snapshot/mirror"
 )
 
 // HandOverAhead stops the guest, whose memory stays where it is, and has load bring the
@@ -55,8 +55,8 @@ func (p *Protector) handOverAhead(ctx context.Context, load func(context.Context
 			return err
 		}
 		// All that the guest has written is there: it was told so only then.
-		if p.replicator != nil && p.replicator.State().Phase != replicator.InSync {
-			return replicator.ErrNotInSync
+		if p.replicator != nil && p.replicator.State().Phase != mirror.InSync {
+			return mirror.ErrNotInSync
 		}
 		if err := load(ctx, devices, taken.ran); err != nil {
 			return err

@@ -6,12 +6,12 @@ import (
 
 	"vmctl/snapshot/ledger"
 	"vmctl/snapshot/nbd"
-	"vmctl/vm/blocks"
+	"vmctl/vm"
 )
 
 // ReadBitmaps returns what QEMU's dirty bitmaps have. A disk without a bitmap has no entry.
 // See blocks.Tracking.ReadBitmaps for the label.
-func ReadBitmaps(ctx context.Context, t *blocks.Tracking, label string) (ledger.Maps, error) {
+func ReadBitmaps(ctx context.Context, t *vm.Tracking, label string) (ledger.Maps, error) {
 	written := ledger.Maps{}
 	err := t.ReadBitmaps(ctx, label, func(disk, export string) (err error) {
 		if written[disk] = (ledger.Set{}); export == "" {
@@ -42,7 +42,7 @@ func ReadBitmaps(ctx context.Context, t *blocks.Tracking, label string) (ledger.
 
 // AbsorbBitmaps moves QEMU's dirty bitmaps into the ledger, for a guest without mirrors.
 // Writes that race with it stay in the new bitmap.
-func AbsorbBitmaps(ctx context.Context, t *blocks.Tracking, book *ledger.Ledger) error {
+func AbsorbBitmaps(ctx context.Context, t *vm.Tracking, book *ledger.Ledger) error {
 	if len(t.Disks) == 0 {
 		return nil
 	}

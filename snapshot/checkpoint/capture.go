@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"vmctl/snapshot/memory"
-	"vmctl/snapshot/replicator"
+	"vmctl/snapshot/mirror"
 )
 
 // retryCheckpoint is the wait after a checkpoint that was left out.
@@ -60,7 +60,7 @@ func (p *Protector) checkpoints(ctx context.Context, interval func() time.Durati
 			p.noteTooBusy(began)
 		}
 		overrun := errors.Is(err, errPauseEnded) || errors.Is(err, errTooBusy) || errors.Is(err, errOverflow)
-		passing := overrun || errors.Is(err, replicator.ErrNotInSync) || errors.Is(err, ErrNotYet)
+		passing := overrun || errors.Is(err, mirror.ErrNotInSync) || errors.Is(err, ErrNotYet)
 		if err != nil && !passing {
 			return err
 		}

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"vmctl/snapshot/memory"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/replica"
-	"vmctl/snapshot/replicator"
 	"vmctl/snapshot/shmtest"
 	"vmctl/snapshot/wire"
 	"vmctl/vm/uffd"
@@ -144,13 +144,13 @@ func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protec
 		}
 		receiving.Wait()
 	})
-	return p, func(context.Context) (Stream, replicator.Peer, error) {
+	return p, func(context.Context) (Stream, mirror.Peer, error) {
 		near, far := net.Pipe()
 		if slow != nil {
 			near = slow(near)
 		}
 		receiving.Go(func() { _ = r.Receive(context.Background(), wire.NewConn(far, wire.Options{})) })
-		return wire.NewConn(near, wire.Options{}), replicator.Peer{}, nil
+		return wire.NewConn(near, wire.Options{}), mirror.Peer{}, nil
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"vmctl/snapshot/nbd"
-	"vmctl/vm/blocks"
+	"vmctl/vm"
 	"vmctl/vm/qmp/qmptest"
 )
 
@@ -75,16 +75,16 @@ func newTrackedDisk(t *testing.T) *trackedDisk {
 	return b
 }
 
-func (b *trackedDisk) tracked() *blocks.Tracking {
-	return &blocks.Tracking{
-		Monitor: b.qemu, Disks: []blocks.Disk{{Monitor: b.qemu, Name: "disk"}},
+func (b *trackedDisk) tracked() *vm.Tracking {
+	return &vm.Tracking{
+		Monitor: b.qemu, Disks: []vm.BlocksDisk{{Monitor: b.qemu, Name: "disk"}},
 		Intent: filepath.Join(b.dir, "intent"), Export: filepath.Join(b.dir, "nbd"),
 	}
 }
 
 // filtered gives the disk its Low node and serves the filter's target.
-func (b *trackedDisk) filtered() (*blocks.Tracking, *intents) {
-	t, tracking, nodes := b.t, b.tracked(), blocks.First(0)
+func (b *trackedDisk) filtered() (*vm.Tracking, *intents) {
+	t, tracking, nodes := b.t, b.tracked(), vm.First(0)
 	raw := func(name, child string) map[string]any {
 		return map[string]any{"driver": "raw", "node-name": name, "file": child, "discard": "unmap"}
 	}
@@ -168,14 +168,14 @@ func TestFailedFilterLeaksNoNodes(t *testing.T) {
 	b := newTrackedDisk(t)
 	tracking, _ := b.filtered()
 	before := b.nodeCount()
-	tracking.Disks = append(tracking.Disks, blocks.Disk{Monitor: b.qemu, Name: "missing", Number: 1})
+	tracking.Disks = append(tracking.Disks, vm.BlocksDisk{Monitor: b.qemu, Name: "missing", Number: 1})
 	if _, err := tracking.InstallFilters(t.Context()); err == nil || b.nodeCount() != before {
 		t.Errorf("QEMU has %d nodes, and had %d: %v", b.nodeCount(), before, err)
 	}
 }
 
 func TestGuestOfTheReleaseGetsNoFilter(t *testing.T) {
-	if _, err := newTrackedDisk(t).tracked().InstallFilters(t.Context()); !errors.Is(err, blocks.ErrNoFilter) {
+	if _, err := newTrackedDisk(t).tracked().InstallFilters(t.Context()); !errors.Is(err, vm.ErrNoFilter) {
 		t.Fatal(err)
 	}
 }

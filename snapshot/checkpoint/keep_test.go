@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/replicator"
-	"vmctl/vm/blocks"
+	"vmctl/snapshot/mirror"
+	"vmctl/vm"
 	"vmctl/vm/qmp/qmptest"
 )
 
@@ -33,9 +33,9 @@ func newKeeper(t *testing.T, config ProtectorConfig, file string, load bool) kee
 	t.Helper()
 	nothing := func(context.Context) error { return nil }
 	never := func(context.Context) error { return errors.New("nobody hears it") }
-	owner, err := replicator.New(replicator.Options{
+	owner, err := mirror.New(mirror.Options{
 		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), Degrade: never, InSync: nothing, Outdated: !load,
-		Map: replicator.MapOptions{Path: file, Instance: "qemu", Load: load},
+		Map: mirror.MapOptions{Path: file, Instance: "qemu", Load: load},
 	}, slog.New(slog.DiscardHandler))
 	check(t, err)
 	listeners, err := owner.Listen()
@@ -105,7 +105,7 @@ func TestKeepMirror(t *testing.T) {
 	monitor.CutMirror(t)
 	monitor.IO(t, "write -P 3 0 1M")
 	for _, then := range []string{"cont", "stop", "cont"} {
-		if err := m.Check(t.Context()); !errors.Is(err, blocks.ErrMirror) {
+		if err := m.Check(t.Context()); !errors.Is(err, vm.ErrMirror) {
 			t.Errorf("before %s: %v", then, err)
 		}
 		check(t, monitor.Execute(t.Context(), then, nil, nil))
@@ -117,10 +117,10 @@ func TestKeepMirror(t *testing.T) {
 	if len(jobs) != 1 || jobs[0].IOStatus != "ok" {
 		t.Errorf("this QEMU does not forget a job's error: what is tested here? %v", jobs)
 	}
-	if err := agent.KeepMirror(t.Context()); !errors.Is(err, blocks.ErrMirror) || !strings.Contains(err.Error(), "disk") {
+	if err := agent.KeepMirror(t.Context()); !errors.Is(err, vm.ErrMirror) || !strings.Contains(err.Error(), "disk") {
 		t.Errorf("kept: %v", err)
 	}
-	if err := agent.disksSynced(t.Context()); !errors.Is(err, blocks.ErrMirror) || len(agent.unmirrored) != 1 {
+	if err := agent.disksSynced(t.Context()); !errors.Is(err, vm.ErrMirror) || len(agent.unmirrored) != 1 {
 		t.Errorf("a replica that lacks a write counts: %v", err)
 	}
 	agent.config.Mirror = muteMirror{}

@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"vmctl/snapshot/durable/durabletest"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/replica"
-	"vmctl/snapshot/replicator"
 	"vmctl/snapshot/shmtest"
 	"vmctl/store/seedtest"
 )
@@ -212,11 +212,11 @@ func (m *moment) count(counts bool) error {
 }
 
 func (m *moment) dial(serve func(*Replica, context.Context, Stream) error) Dial {
-	return func(context.Context) (Stream, replicator.Peer, error) {
+	return func(context.Context) (Stream, mirror.Peer, error) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		if m.peer == nil {
-			return nil, replicator.Peer{}, durabletest.ErrDead
+			return nil, mirror.Peer{}, durabletest.ErrDead
 		}
 		peer := m.peer
 		said, err := peer.Says()
@@ -386,7 +386,7 @@ func (m *moment) judge(what string, counts, rebooted bool, sequence uint64, acke
 }
 
 // setBack looks at disks that were said to be whole, or to hold what was.
-func (m *moment) setBack(content replicator.Content) error {
+func (m *moment) setBack(content mirror.Content) error {
 	if content.Held {
 		heldMoments.Add(1)
 	}

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"vmctl/snapshot/memory"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/nbd"
 	"vmctl/snapshot/replica"
-	"vmctl/snapshot/replicator"
-	"vmctl/vm/blocks"
+	"vmctl/vm"
 )
 
 // Machine is what runs the guest, as a Protector needs it.
@@ -89,12 +89,12 @@ type ProtectorConfig struct {
 	Disks   []Disk
 	// DiskFiles are the paths of the disks at present; it may be nil.
 	DiskFiles func() []string
-	Mirror    Mirror                // of these disks
-	Target    string                // unix socket on which the mirror finds the replicator
-	Export    string                // unix socket on which the mirror shows the disks
-	Map       replicator.MapOptions // where it is kept which chunks may differ
-	Activity  *ActivityConfig       // nil: everything is compared whenever the mirrors start
-	Rate      func() int64          // bytes a second that a resync may examine; nil or 0: no bound
+	Mirror    Mirror            // of these disks
+	Target    string            // unix socket on which the mirror finds the replicator
+	Export    string            // unix socket on which the mirror shows the disks
+	Map       mirror.MapOptions // where it is kept which chunks may differ
+	Activity  *ActivityConfig   // nil: everything is compared whenever the mirrors start
+	Rate      func() int64      // bytes a second that a resync may examine; nil or 0: no bound
 	Machine   Machine
 	Share     *replica.Share // the way to the peer, with this node's other guests; nil: alone
 	Turns     *Turns         // serializes the pauses of this node's guests
@@ -132,10 +132,10 @@ type ProtectorConfig struct {
 type Protector struct {
 	config      ProtectorConfig
 	log         *slog.Logger
-	replicator  *replicator.Replicator // nil: no disks
-	sender      *replica.Sender        // nil: no checkpoints
-	activity    *activityLogger        // nil: no disks, or no ledger
-	quiesced    atomic.Bool            // the guest is paused for good, and all of its writes are mirrored
+	replicator  *mirror.Replicator // nil: no disks
+	sender      *replica.Sender    // nil: no checkpoints
+	activity    *activityLogger    // nil: no disks, or no ledger
+	quiesced    atomic.Bool        // the guest is paused for good, and all of its writes are mirrored
 	image       *memory.Image
 	copy        *memory.Copy
 	precopied   precopied
@@ -194,7 +194,7 @@ func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
 // serveDisks serves the mirrors and the activity log until ctx ends.
 func (p *Protector) serveDisks(ctx context.Context) (err error) {
 	config := p.config
-	options := replicator.Options{
+	options := mirror.Options{
 		Guest: config.UUID, Epoch: config.Epoch, Disks: config.replicatorDisks(), Outdated: config.Outdated,
 		Map: config.Map, Rate: config.Rate, Degrade: config.Degrade, InSync: p.disksSynced, AckDeadline: config.ackDeadline,
 	}
@@ -202,7 +202,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		if p.activity, err = newActivityLogger(p); err != nil {
 			return err
 		}
-		listener, err := replicator.Listen(p.activity.Tracking.Intent)
+		listener, err := mirror.Listen(p.activity.Tracking.Intent)
 		if err != nil {
 			return fmt.Errorf("listen for the activity log: %w", err)
 		}
@@ -213,7 +213,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		})
 		options.Ledger, options.Written, options.Check = p.activity.Ledger, p.activity.written, config.Mirror.Check
 	}
-	if p.replicator, err = replicator.New(options, config.Log); err != nil {
+	if p.replicator, err = mirror.New(options, config.Log); err != nil {
 		return err
 	}
 	listeners, err := p.replicator.Listen()
@@ -229,13 +229,13 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 }
 
 // replicatorDisks describes the disks to the replicator.
-func (c *ProtectorConfig) replicatorDisks() []replicator.Disk {
-	var disks []replicator.Disk
+func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
+	var disks []mirror.Disk
 	export := c.Export
 	for _, d := range c.Disks {
-		disks = append(disks, replicator.Disk{
+		disks = append(disks, mirror.Disk{
 			Name: d.Name, Size: d.Size, Socket: c.Target,
-			Source: func(ctx context.Context) (replicator.Source, error) { return nbd.Dial(ctx, export, d.Name) },
+			Source: func(ctx context.Context) (mirror.Source, error) { return nbd.Dial(ctx, export, d.Name) },
 		})
 	}
 	return disks
@@ -288,7 +288,7 @@ func (p *Protector) StopMirror(ctx context.Context) error {
 // endMirror takes the mirrors down, whatever state they are in.
 func (p *Protector) endMirror(ctx context.Context) error {
 	err := p.config.Mirror.Stop(ctx)
-	if !errors.Is(err, blocks.ErrMirror) {
+	if !errors.Is(err, vm.ErrMirror) {
 		return err
 	}
 	return p.withoutWrites(ctx, p.config.Mirror.Force)
@@ -311,7 +311,7 @@ func (p *Protector) disksSynced(ctx context.Context) error {
 }
 
 // Dial opens a stream of a purpose to the peer, which says what it is about.
-type Dial func(ctx context.Context) (Stream, replicator.Peer, error)
+type Dial func(ctx context.Context) (Stream, mirror.Peer, error)
 
 // Protect runs one link to the peer until it is lost or ctx ends and says why.
 // interval gives the time from one checkpoint to the next.
@@ -378,7 +378,7 @@ func (p *Protector) watch(ctx context.Context) error {
 func (p *Protector) waitDisks(ctx context.Context) error {
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
-	for p.replicator != nil && p.replicator.State().Phase != replicator.InSync {
+	for p.replicator != nil && p.replicator.State().Phase != mirror.InSync {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -410,9 +410,9 @@ func (p *Protector) Watch() (Report, <-chan struct{}) {
 }
 
 // Disks is where the disks' replication stands.
-func (p *Protector) Disks() replicator.State {
+func (p *Protector) Disks() mirror.State {
 	if p.replicator == nil {
-		return replicator.State{Phase: replicator.InSync}
+		return mirror.State{Phase: mirror.InSync}
 	}
 	return p.replicator.State()
 }

@@ -11,8 +11,8 @@ import (
 
 	"vmctl/snapshot/durable"
 	"vmctl/snapshot/ledger"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/replica"
-	"vmctl/snapshot/replicator"
 	"vmctl/snapshot/undo"
 )
 
@@ -57,8 +57,8 @@ type ReplicaConfig struct {
 type Replica struct {
 	config   ReplicaConfig
 	disks    map[string]*undo.Disk
-	identity *replicator.Identity
-	receiver *replicator.Receiver // nil: the guest has no disks
+	identity *mirror.Identity
+	receiver *mirror.Receiver // nil: the guest has no disks
 	replica  *replica.Replica
 	folded   bool // since the last commit, by whom the disks are used one at a time
 }
@@ -91,7 +91,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 		if err := config.files.MakeDir(config.Dir); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
 		}
-		if r.identity, err = replicator.OpenIdentity(config.files, filepath.Join(config.Dir, "identity"), config.BootID, paths); err != nil {
+		if r.identity, err = mirror.OpenIdentity(config.files, filepath.Join(config.Dir, "identity"), config.BootID, paths); err != nil {
 			return nil, err
 		}
 		if fresh {
@@ -103,7 +103,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 		if err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
 		}
-		r.receiver = replicator.NewReceiver(replicator.ReceiverOptions{
+		r.receiver = mirror.NewReceiver(mirror.ReceiverOptions{
 			Resynced: resynced,
 			Guest:    config.UUID, Epoch: config.Epoch, Disks: r.disks, Identity: r.identity, Ledger: config.Ledger, HoldLimit: config.HoldLimit, Silent: config.Silent, Heard: config.Heard, Noted: config.Noted,
 		}, config.Log)
@@ -152,9 +152,9 @@ func (r *Replica) Expect(ctx context.Context) error { return r.replica.Expect(ct
 
 // Says is what the owner has to know before it opens a stream of disk writes. What
 // has to be durable before one of them is made so here, where no write waits.
-func (r *Replica) Says() (replicator.Peer, error) {
+func (r *Replica) Says() (mirror.Peer, error) {
 	if r.receiver == nil {
-		return replicator.Peer{Holds: true}, nil
+		return mirror.Peer{Holds: true}, nil
 	}
 	return r.receiver.Describe()
 }
@@ -172,9 +172,9 @@ func (r *Replica) SayWhole(of time.Time) error {
 }
 
 // Content is what the replica's disks have; the zero Content for a guest without.
-func (r *Replica) Content() replicator.Content {
+func (r *Replica) Content() mirror.Content {
 	if r.receiver == nil {
-		return replicator.Content{}
+		return mirror.Content{}
 	}
 	return r.receiver.Content()
 }

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"vmctl/snapshot/replicator"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/wire"
 )
 
@@ -47,11 +47,11 @@ func (g *teller) resync() error {
 		g.hold = holdMarks + uint64(len(g.writeHistory.marks))
 		g.writeHistory.mark(g.hold)
 	}
-	if err := g.disks.Send(replicator.KindHold, &replicator.Hold{Keep: true}); err != nil {
+	if err := g.disks.Send(mirror.KindHold, &mirror.Hold{Keep: true}); err != nil {
 		return err
 	}
 	// Zeroes where nothing is: what is after the Hold is answered after it.
-	err := g.frame(replicator.KindZero, func(id uint64) any { return &replicator.Zero{Disk: 0, ID: id, Offset: 0, Length: 0} })
+	err := g.frame(mirror.KindZero, func(id uint64) any { return &mirror.Zero{Disk: 0, ID: id, Offset: 0, Length: 0} })
 	g.kept = err == nil && g.hold != 0
 	return err
 }
@@ -59,14 +59,14 @@ func (g *teller) resync() error {
 // whole ends it.
 func (g *teller) whole() error {
 	g.settling = true
-	if err := g.disks.Send(replicator.KindWhole, &replicator.Whole{ID: 1}); err != nil {
+	if err := g.disks.Send(mirror.KindWhole, &mirror.Whole{ID: 1}); err != nil {
 		return err
 	}
 	kind, body, err := g.disks.Receive()
-	if err == nil && kind != replicator.KindWhole {
+	if err == nil && kind != mirror.KindWhole {
 		err = fmt.Errorf("the replica says %q", body)
 	}
-	var m replicator.Whole
+	var m mirror.Whole
 	if err = errors.Join(err, wire.Decode(body, &m)); err != nil {
 		return err
 	}

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"vmctl/snapshot/memory"
-	"vmctl/snapshot/replicator"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/shmtest"
-	"vmctl/vm/blocks"
+	"vmctl/vm"
 	"vmctl/vm/qmp/qmptest"
 )
 
@@ -85,7 +85,7 @@ func (g *awayGuest) agent() *Protector {
 func (g *awayGuest) protect(p *Protector, until func() bool) error {
 	g.t.Helper()
 	for {
-		if err := g.protectOnce(p, until); !errors.Is(err, replicator.ErrSilent) {
+		if err := g.protectOnce(p, until); !errors.Is(err, mirror.ErrSilent) {
 			return err
 		}
 	}
@@ -97,7 +97,7 @@ func (g *awayGuest) protectOnce(p *Protector, until func() bool) error {
 	defer cancel()
 	over := make(chan error, 1)
 	dial := func(serve func(context.Context, Stream) error) Dial {
-		return func(context.Context) (Stream, replicator.Peer, error) {
+		return func(context.Context) (Stream, mirror.Peer, error) {
 			said, err := g.peer.Says()
 			return join(serve), said, err
 		}
@@ -141,7 +141,7 @@ func TestAgentAwayLongerThanTheMirrorWaits(t *testing.T) {
 	before := g.committed()
 
 	g.IO(t, "write -P 2 64k 64k") // waits for the agent, and then goes past the mirror
-	if err := g.config.Mirror.Check(t.Context()); !errors.Is(err, blocks.ErrMirror) {
+	if err := g.config.Mirror.Check(t.Context()); !errors.Is(err, vm.ErrMirror) {
 		t.Errorf("the mirror gave up and is said to be good: %v", err)
 	}
 	g.IO(t, "write -P 3 2M 64k")
@@ -151,13 +151,13 @@ func TestAgentAwayLongerThanTheMirrorWaits(t *testing.T) {
 	// The compare makes disks and replica equal; then the guest writes on.
 	wrote := false
 	err := g.protect(second, func() bool {
-		if second.Disks().Phase == replicator.InSync && !wrote {
+		if second.Disks().Phase == mirror.InSync && !wrote {
 			g.IO(t, "write -P 4 4M 64k")
 			wrote = true
 		}
 		return g.committed() != before
 	})
-	if !errors.Is(err, blocks.ErrMirror) || g.committed() != before {
+	if !errors.Is(err, vm.ErrMirror) || g.committed() != before {
 		t.Errorf("over a failed mirror: checkpoint %d was committed (%d before), Protect says %v", g.committed(), before, err)
 	}
 

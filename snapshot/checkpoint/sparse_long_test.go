@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/snapshot/replicator"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/undo"
 	"vmctl/snapshot/wire"
 	"vmctl/vm/qmp/qmptest"
@@ -34,7 +34,7 @@ func TestSparse(t *testing.T) {
 	check(t, err)
 	defer disk.Close()
 	nothing := func(context.Context) error { return nil }
-	owner, err := replicator.New(replicator.Options{
+	owner, err := mirror.New(mirror.Options{
 		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), Degrade: nothing, InSync: nothing,
 		AckDeadline: 20 * time.Second, // whatever else this machine does
 	}, log)
@@ -47,14 +47,14 @@ func TestSparse(t *testing.T) {
 	defer func() { cancel(); <-over }()
 	check(t, config.Mirror.Start(ctx))
 	x, y := net.Pipe()
-	peer := replicator.NewReceiver(replicator.ReceiverOptions{Guest: "g", Epoch: 1, Disks: map[string]*undo.Disk{"disk": disk}}, log)
-	go func() { over <- owner.Attach(ctx, wire.NewConn(x, wire.Options{}), replicator.Peer{}) }()
+	peer := mirror.NewReceiver(mirror.ReceiverOptions{Guest: "g", Epoch: 1, Disks: map[string]*undo.Disk{"disk": disk}}, log)
+	go func() { over <- owner.Attach(ctx, wire.NewConn(x, wire.Options{}), mirror.Peer{}) }()
 	go func() { over <- peer.Serve(ctx, wire.NewConn(y, wire.Options{})) }()
 	defer func() { cancel(); <-over; <-over }()
 
 	synced := func() { // and what was discarded, which is answered first, is compared
 		t.Helper()
-		is := func() bool { s := owner.State(); return s.Phase == replicator.InSync && s.Dirty == 0 }
+		is := func() bool { s := owner.State(); return s.Phase == mirror.InSync && s.Dirty == 0 }
 		for deadline := time.Now().Add(30 * time.Second); !is(); time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("not in sync: %+v", owner.State())

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"vmctl/vm/blocks"
+	"vmctl/vm"
 )
 
 const sparseDisk = 64 << 20
@@ -23,7 +23,7 @@ type monitor interface {
 
 // mirrored describes a QEMU's disk to a Protector; its sockets are in dir.
 func mirrored(monitor monitor, dir string, size int64) ProtectorConfig {
-	m := &blocks.Mirror{Numbers: []int{0}, Monitor: monitor, Disks: []string{"disk"}, Target: filepath.Join(dir, "repl"), Export: filepath.Join(dir, "exp")}
+	m := &vm.Mirror{Numbers: []int{0}, Monitor: monitor, Disks: []string{"disk"}, Target: filepath.Join(dir, "repl"), Export: filepath.Join(dir, "exp")}
 	return ProtectorConfig{
 		Disks: []Disk{{Name: "disk", Size: size}}, Mirror: m, Target: m.Target, Export: m.Export,
 		Machine: stillGuest{monitor: monitor}, Counter: filepath.Join(dir, "counter"),

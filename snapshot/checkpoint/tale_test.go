@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"vmctl/snapshot/memory"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/replica"
-	"vmctl/snapshot/replicator"
 	"vmctl/snapshot/shmtest"
 	"vmctl/snapshot/wire"
 )
@@ -130,11 +130,11 @@ func join(serve func(context.Context, Stream) error) Stream {
 // link begins to replicate the disks.
 func (g *teller) link() error {
 	g.disks, g.lastID = join(g.s.ServeDisks), 0
-	hello := &replicator.Hello{Guest: g.config.UUID, Epoch: g.config.Epoch, Holds: true}
+	hello := &mirror.Hello{Guest: g.config.UUID, Epoch: g.config.Epoch, Holds: true}
 	for _, d := range g.config.Disks {
-		hello.Disks = append(hello.Disks, replicator.DiskInfo{Name: d.Name, Size: d.Size})
+		hello.Disks = append(hello.Disks, mirror.DiskInfo{Name: d.Name, Size: d.Size})
 	}
-	return g.disks.Send(replicator.KindHello, hello)
+	return g.disks.Send(mirror.KindHello, hello)
 }
 
 // frame sends one frame and waits until it is applied.
@@ -149,8 +149,8 @@ func (g *teller) frame(kind wire.Kind, body func(id uint64) any) error {
 		if err != nil {
 			return err
 		}
-		var ack replicator.Ack
-		if kind != replicator.KindAck {
+		var ack mirror.Ack
+		if kind != mirror.KindAck {
 			return fmt.Errorf("the replica says %q", body)
 		}
 		if err := wire.Decode(body, &ack); err != nil || ack.ID == g.lastID {
@@ -161,8 +161,8 @@ func (g *teller) frame(kind wire.Kind, body func(id uint64) any) error {
 
 func (g *teller) write(w ledgerWrite) error {
 	number := uint32(slices.IndexFunc(g.config.Disks, func(d DiskImage) bool { return d.Name == w.disk }))
-	err := g.frame(replicator.KindWrite, func(id uint64) any {
-		return &replicator.Write{Disk: number, ID: id, Offset: int64(w.first) * sector, Data: w.data()}
+	err := g.frame(mirror.KindWrite, func(id uint64) any {
+		return &mirror.Write{Disk: number, ID: id, Offset: int64(w.first) * sector, Data: w.data()}
 	})
 	if w.id == 0 {
 		panic("zeroes are no write")
@@ -175,8 +175,8 @@ func (g *teller) write(w ledgerWrite) error {
 
 func (g *teller) zero(w ledgerWrite) error {
 	number := uint32(slices.IndexFunc(g.config.Disks, func(d DiskImage) bool { return d.Name == w.disk }))
-	err := g.frame(replicator.KindZero, func(id uint64) any {
-		return &replicator.Zero{Disk: number, ID: id, Offset: int64(w.first) * sector, Length: int64(w.count) * sector}
+	err := g.frame(mirror.KindZero, func(id uint64) any {
+		return &mirror.Zero{Disk: number, ID: id, Offset: int64(w.first) * sector, Length: int64(w.count) * sector}
 	})
 	if err == nil {
 		g.writeHistory.done(w)
@@ -228,7 +228,7 @@ func (g *teller) pause() (out replica.Outgoing, err error) {
 	g.instants[out.Sequence] = slices.Clone(g.ram)
 	g.writeHistory.mark(out.Sequence)
 	out.Blob, out.RunState = fmt.Appendf(nil, "devices %d", out.Sequence), "running"
-	return out, g.frame(replicator.KindMarker, func(id uint64) any { return &replicator.Marker{ID: id, Sequence: out.Sequence} })
+	return out, g.frame(mirror.KindMarker, func(id uint64) any { return &mirror.Marker{ID: id, Sequence: out.Sequence} })
 }
 
 // checkpoint takes one, goes on writing, and sends it.

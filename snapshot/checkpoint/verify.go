@@ -4,14 +4,14 @@ import (
 	"context"
 	"fmt"
 
-	"vmctl/snapshot/replicator"
+	"vmctl/snapshot/mirror"
 )
 
 // Verify compares the guest's disks with its replica, which must be in sync;
 // see replicator.Verify. A guest without disks has nothing to compare.
-func (p *Protector) Verify(ctx context.Context, tell func(replicator.Verified)) (replicator.Verified, error) {
+func (p *Protector) Verify(ctx context.Context, tell func(mirror.Verified)) (mirror.Verified, error) {
 	if p.replicator == nil {
-		return replicator.Verified{}, nil
+		return mirror.Verified{}, nil
 	}
 	v, err := p.replicator.Verify(ctx, tell)
 	if err != nil {
@@ -22,7 +22,7 @@ func (p *Protector) Verify(ctx context.Context, tell func(replicator.Verified)) 
 
 // Repaired is what the present link's compare has sent: how many bytes, and the
 // first ranges.
-func (p *Protector) Repaired() (int64, []replicator.Range) {
+func (p *Protector) Repaired() (int64, []mirror.Range) {
 	if p.replicator == nil {
 		return 0, nil
 	}

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"syscall"
 
-	"vmctl/snapshot/wire/prompt"
+	"vmctl/snapshot/wire"
 )
 
 const (
@@ -34,7 +34,7 @@ type transmission struct {
 // transmit serves requests until the client disconnects or the connection
 // fails, then waits for those under way.
 func transmit(conn net.Conn, export *served, agreed extensions) error {
-	conn = prompt.New(conn)
+	conn = wire.New(conn)
 	t := &transmission{conn: conn, export: export, agreed: agreed, out: replies{conn: conn}}
 	t.starter, _ = export.Device.(Starter)
 	t.room.init()

@@ -23,4 +23,40 @@
 //     there, nor can be altered;
 //   - memory is bounded: some 50 bytes for each block of the place, while it is open,
 //     and 150 MB for a writer on two processors, whatever the size of the streams.
+//
+// # Archive (files archive*.go)
+//
+// This part has the files of a repository in one file: a guest on its way to another
+// site. The file is a tar, so that nothing but `tar` is needed to look into it.
+//
+// It knows names and bytes, and must not know what they are.
+//
+// Invariants:
+//   - a file has its name when it is complete and durable; until then it is called
+//     NAME.part, and who broke off can go on with it;
+//   - what a writer leaves for others at work is not in the file: there are none.
+//
+// # Bounded (files bounded*.go)
+//
+// This part has a place take no more room than its user has given it.
+//
+// It must not know what is in the files. Only packs count, and only they are refused: the rest
+// is small, and needed to remove packs.
+//
+// # Distant (files distant*.go)
+//
+// This part has the files of a repository be on another host: a Place by HTTP, and
+// the handler that serves one there.
+//
+// It knows names and bytes. It must not know what they are, or how the hosts are connected:
+// it gets an http.RoundTripper.
+//
+// Invariants:
+//   - a file that is put is complete on the other host, or absent;
+//   - an answer that does not come is ErrAway.
+//
+// # Pid (files pid*.go)
+//
+// This part names a process so that others on its host can tell whether it has ended, also when
+// its number is used again.
 package repository

@@ -9,8 +9,6 @@ import (
 	"os"
 	"strings"
 	"time"
-
-	"vmctl/snapshot/repository/pid"
 )
 
 // patience is how long a mark holds that nobody renews. Who has put it gives up after
@@ -31,7 +29,7 @@ type notice struct {
 	Host    string     `json:"host,omitempty"` // where nothing is secret
 	Process string     `json:"process"`
 	Writer  string     `json:"writer,omitempty"` // that of Options
-	pid.Owner
+	Owner
 	Time  time.Time `json:"time"`            // when it was put or renewed
 	Packs []string  `json:"packs,omitempty"` // of a doom
 	After []string  `json:"after,omitempty"` // of a doom: writers that may rely on its packs; null: not looked for yet
@@ -57,7 +55,7 @@ func (r *Repository) putNotice(ctx context.Context, n *notice) error {
 	if !r.Sealed() {
 		n.Host, _ = os.Hostname()
 	}
-	n.Owner = pid.Self()
+	n.Owner = Self()
 	n.Process, n.Writer, n.Time = r.process, r.options.Writer, r.now().UTC()
 	return r.putRaw(ctx, *n)
 }

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"vmctl/snapshot/repository/pid"
 )
 
 // TestDeadWriterIsKnown: what a process has left that was killed goes with the next prune.
@@ -26,12 +24,12 @@ func TestDeadWriterIsKnown(t *testing.T) {
 	must(t, child.Run())
 	for _, test := range []struct {
 		name  string
-		owner pid.Owner
+		owner Owner
 		packs int
 	}{
-		{"on another host", pid.Owner{Numbers: "elsewhere", PID: child.Process.Pid, Start: "1"}, 0},
-		{"alive", pid.Self(), 0},
-		{"its number is another's", pid.Owner{Numbers: pid.Self().Numbers, PID: os.Getpid(), Start: "1"}, 1},
+		{"on another host", Owner{Numbers: "elsewhere", PID: child.Process.Pid, Start: "1"}, 0},
+		{"alive", Self(), 0},
+		{"its number is another's", Owner{Numbers: Self().Numbers, PID: os.Getpid(), Start: "1"}, 1},
 	} {
 		n := w.mark
 		n.Owner = test.owner
@@ -43,7 +41,7 @@ func TestDeadWriterIsKnown(t *testing.T) {
 	if left := files(t, place, packsDir); len(left) > 0 {
 		t.Errorf("left are %v", left)
 	}
-	if !(pid.Owner{Numbers: pid.Self().Numbers, PID: child.Process.Pid, Start: "1"}).Ended() || (pid.Owner{}).Ended() {
+	if !(Owner{Numbers: Self().Numbers, PID: child.Process.Pid, Start: "1"}).Ended() || (Owner{}).Ended() {
 		t.Error("a process that has ended is not known, or one is that nobody knows")
 	}
 }
@@ -145,7 +143,7 @@ func TestWriterAfterAPowerCut(t *testing.T) {
 	cut := got(was.Begin(t.Context(), nil))(t)
 	must(t, cut.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 	must(t, cut.packer.flush())
-	another := pid.Owner{Numbers: "an earlier boot", PID: 1, Start: "1"}
+	another := Owner{Numbers: "an earlier boot", PID: 1, Start: "1"}
 	for _, kind := range []noticeKind{writing, pruning} {
 		n := notice{Kind: kind, Process: "before", Writer: "a", Owner: another, Time: time.Now(), id: newID()}
 		if kind == writing {

@@ -4,8 +4,6 @@ import (
 	"bufio"
 	"net"
 	"sync"
-
-	"vmctl/snapshot/wire/prompt"
 )
 
 // Gathering is a connection below TLS, which writes and reads record by record,
@@ -28,7 +26,7 @@ const gatherSize = 64 << 10
 
 // Gather takes over raw.
 func Gather(raw net.Conn) *Gathering {
-	raw = prompt.New(raw)
+	raw = New(raw)
 	return &Gathering{Conn: raw, in: bufio.NewReaderSize(raw, gatherSize)}
 }
 

@@ -14,7 +14,7 @@ import (
 
 const mib = 1 << 20
 
-func write(t *testing.T, path string, content []byte, size int64) {
+func diskWrite(t *testing.T, path string, content []byte, size int64) {
 	t.Helper()
 	if err := os.WriteFile(path, content, 0o600); err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestCreate(t *testing.T) {
 	source := t.TempDir()
 	base, overlay := filepath.Join(source, "base,x:1.raw"), filepath.Join(source, "overlay.qcow2")
 	content := []byte("the beginning of a disk")
-	write(t, base, content, mib)
+	diskWrite(t, base, content, mib)
 	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "raw", "-b", "file:"+base, overlay)
 	tests := map[string]struct {
 		request Request
@@ -105,8 +105,8 @@ func TestCreate(t *testing.T) {
 func TestCreateFails(t *testing.T) {
 	dir := t.TempDir()
 	image, there := filepath.Join(dir, "image"), filepath.Join(dir, "there")
-	write(t, image, []byte("x"), 2*mib)
-	write(t, there, []byte("precious"), 8)
+	diskWrite(t, image, []byte("x"), 2*mib)
+	diskWrite(t, there, []byte("precious"), 8)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	tests := map[string]struct {
@@ -142,7 +142,7 @@ func TestCreateFails(t *testing.T) {
 func TestCreateCutShort(t *testing.T) {
 	dir := t.TempDir()
 	image := filepath.Join(dir, "image")
-	write(t, image, []byte("x"), mib)
+	diskWrite(t, image, []byte("x"), mib)
 	slow := filepath.Join(t.TempDir(), "qemu-img")
 	script := "#!/bin/sh\n[ $1 = info ] && exec /usr/bin/qemu-img \"$@\"\nfor f; do :; done\necho partial > \"$f\"\necho > " + slow + ".begun\nexec sleep 600\n"
 	if err := os.WriteFile(slow, []byte(script), 0o700); err != nil {
@@ -254,8 +254,8 @@ func TestGrowOfDiskInUse(t *testing.T) {
 func TestConflict(t *testing.T) {
 	dir := t.TempDir()
 	disk, link, hard, other := dir+"/disk", dir+"/link", dir+"/hard", dir+"/other"
-	write(t, disk, nil, 0)
-	write(t, other, nil, 0)
+	diskWrite(t, disk, nil, 0)
+	diskWrite(t, other, nil, 0)
 	if err := errors.Join(os.Symlink(disk, link), os.Link(disk, hard)); err != nil {
 		t.Fatal(err)
 	}

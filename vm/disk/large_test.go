@@ -30,7 +30,7 @@ func TestLargerThanTheFileSystemTakes(t *testing.T) {
 		}
 	}()
 	dir, source := t.TempDir(), filepath.Join(t.TempDir(), "image")
-	write(t, source, []byte("x"), mib)
+	diskWrite(t, source, []byte("x"), mib)
 	for what, request := range map[string]Request{
 		"an empty one":         {Format: "raw", Size: 2 * tib},
 		"one with its space":   {Format: "raw", Size: 2 * tib, Preallocate: true},
@@ -43,7 +43,7 @@ func TestLargerThanTheFileSystemTakes(t *testing.T) {
 		}
 		only(t, dir)
 	}
-	write(t, filepath.Join(dir, "disk"), []byte("x"), mib)
+	diskWrite(t, filepath.Join(dir, "disk"), []byte("x"), mib)
 	if err := (Tool{}).Grow(t.Context(), filepath.Join(dir, "disk"), "raw", 2*tib, false); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("one that grows: %v", err)
 	}

@@ -11,8 +11,6 @@ import (
 	"strings"
 	"syscall"
 
-	"vmctl/vm/jail"
-
 	"golang.org/x/sys/unix"
 )
 
@@ -59,7 +57,7 @@ func spawn(l *Launch) (*child, error) {
 	}
 	if l.Jail == nil {
 		err = start()
-	} else if err = l.Jail.Run(attr.Sys, start); errors.Is(err, jail.ErrImpossible) {
+	} else if err = l.Jail.Run(attr.Sys, start); errors.Is(err, ErrImpossible) {
 		fmt.Fprintf(log, "vmctl: QEMU runs as the agent's user: %v\n", err)
 		err = start()
 	}

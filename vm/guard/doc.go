@@ -69,4 +69,30 @@
 // Only QEMU's own threads are frozen, not processes QEMU may have started; and QEMU
 // must not change its user (-run-with user=, -runas): the kernel forgets the death
 // signal then.
+//
+// # Jail (files jail*.go)
+//
+// This part confines a guest's QEMU, so that a guest which takes it over gains little: it is a
+// user of its own, sees the system's programs and its own files only, and cannot make the system
+// calls that lead further. Its files have the paths that they have on the host.
+//
+// Invariants:
+//   - Nothing is mounted on the host: a jail ends with its processes.
+//   - A prisoner makes no links and no pipes with names. So root may open what is in the
+//     directories that they share.
+//   - Only what the host or a file system cannot do is an ErrImpossible, never what a prisoner did.
+//
+// # Unit (files unit*.go)
+//
+// This part starts guards as transient systemd units, so that a guest is in no
+// control group of the agent's service: `systemctl restart vmctl` leaves it alone,
+// and `systemctl status vmctl-guest-...` shows it.
+//
+// The unit is of Type=notify: it counts as started when QEMU was started, and a
+// failed start leaves nothing behind. Stopping the unit (also at shutdown of the
+// host) sends SIGTERM to the guard, which ends QEMU in order within the guest's stop
+// timeout; systemd kills what is left after that.
+//
+// The package knows nothing of leases and epochs. On hosts without systemd, use
+// guard.Session.
 package guard

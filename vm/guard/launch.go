@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
-
-	"vmctl/vm/jail"
 )
 
 // maxSocketPath is the kernel's limit on a unix socket's path, less the NUL.
@@ -55,8 +53,8 @@ type Launch struct {
 
 	Sentinel *Sentinel `json:"sentinel,omitempty"`
 
-	Limits Limits     `json:"limits"`
-	Jail   *jail.Jail `json:"jail,omitempty"` // nil: QEMU is the guard's user, and sees all
+	Limits Limits `json:"limits"`
+	Jail   *Jail  `json:"jail,omitempty"` // nil: QEMU is the guard's user, and sees all
 	// StopTimeout is the time QEMU gets between SIGTERM and SIGKILL when the guard
 	// itself is asked to end by a signal. 0 means 10 s.
 	StopTimeout time.Duration `json:"stop_timeout_ns,omitempty"`

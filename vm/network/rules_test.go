@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// frame is one that a guest sends, with these bytes at these places.
-func frame(source string, kind uint16, at map[int][]byte) []byte {
+// networkFrame is one that a guest sends, with these bytes at these places.
+func networkFrame(source string, kind uint16, at map[int][]byte) []byte {
 	f := make([]byte, 100)
 	mac, _ := net.ParseMAC(source)
 	copy(f[atSource:], mac)
@@ -29,13 +29,15 @@ func TestWhatACardMaySend(t *testing.T) {
 	own, _ := net.ParseMAC(testMAC)
 	foreign, _ := net.ParseMAC(other)
 	ip := func(text string) []byte { return netip.MustParseAddr(text).AsSlice() }
-	v4 := func(from string) []byte { return frame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from)}) }
-	v6 := func(from string) []byte { return frame(testMAC, unix.ETH_P_IPV6, map[int][]byte{atIP6: ip(from)}) }
+	v4 := func(from string) []byte { return networkFrame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from)}) }
+	v6 := func(from string) []byte {
+		return networkFrame(testMAC, unix.ETH_P_IPV6, map[int][]byte{atIP6: ip(from)})
+	}
 	arp := func(mac []byte, from string) []byte {
-		return frame(testMAC, unix.ETH_P_ARP, map[int][]byte{atSenderMAC: mac, atSenderIP: ip(from)})
+		return networkFrame(testMAC, unix.ETH_P_ARP, map[int][]byte{atSenderMAC: mac, atSenderIP: ip(from)})
 	}
 	dhcp := func(from string) []byte {
-		return frame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from), atProtocol: {unix.IPPROTO_UDP}, atPort: {0, 67}})
+		return networkFrame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from), atProtocol: {unix.IPPROTO_UDP}, atPort: {0, 67}})
 	}
 	off, byMAC := Rules{Filter: FilterOff}, Rules{Filter: FilterMAC}
 	byIP := Rules{IP: []string{"10.0.0.5/24", "10.0.1.0/25", "fd00:1::/64"}}
@@ -45,8 +47,8 @@ func TestWhatACardMaySend(t *testing.T) {
 		frame  []byte
 		passes bool
 	}{
-		{"another MAC, no filter", off, frame(other, unix.ETH_P_IP, nil), true},
-		{"another MAC", byMAC, frame(other, unix.ETH_P_IP, nil), false},
+		{"another MAC, no filter", off, networkFrame(other, unix.ETH_P_IP, nil), true},
+		{"another MAC", byMAC, networkFrame(other, unix.ETH_P_IP, nil), false},
 		{"any address", byMAC, v4("192.0.2.1"), true},
 		{"ARP for itself", byMAC, arp(own, "192.0.2.1"), true},
 		{"ARP for another MAC", byMAC, arp(foreign, "192.0.2.1"), false},
@@ -63,8 +65,8 @@ func TestWhatACardMaySend(t *testing.T) {
 		{"its IPv6 network", byIP, v6("fd00:1::9"), true},
 		{"another one", byIP, v6("fd00:1:0:1::9"), false},
 		{"link-local", byIP, v6("fe80::1"), true},
-		{"where it is after a move", byIP, frame(testMAC, unix.ETH_P_RARP, nil), true},
-		{"a protocol that hides addresses", byIP, frame(testMAC, unix.ETH_P_MPLS_UC, nil), false},
+		{"where it is after a move", byIP, networkFrame(testMAC, unix.ETH_P_RARP, nil), true},
+		{"a protocol that hides addresses", byIP, networkFrame(testMAC, unix.ETH_P_MPLS_UC, nil), false},
 	} {
 		sources, err := test.rules.prefixes()
 		if err != nil {

@@ -22,7 +22,6 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/e2e/lab"
 	"vmctl/node/events"
-	"vmctl/node/notify"
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/store"
@@ -36,7 +35,7 @@ func pairedWithHistory(s *site) {
 	s.restart(s.A, func() {
 		db, err := store.Open(filepath.Join(s.A.StateDir(), "vmctl.db"), store.Options{Schema: records.Schema})
 		s.must(err)
-		journal := events.NewJournal(db, "a", slog.New(slog.DiscardHandler), func(notify.Event) {})
+		journal := events.NewJournal(db, "a", slog.New(slog.DiscardHandler), func(events.Event) {})
 		for range fillerEvents {
 			journal.Record(events.Info, "filler", "", strings.Repeat("something happened ", 5))
 		}

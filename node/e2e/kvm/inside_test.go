@@ -21,7 +21,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/doctor"
 	"vmctl/node/e2e/lab"
-	"vmctl/vm/jail"
+	"vmctl/vm/guard"
 )
 
 // step is a part of the guests' lives. It begins where the step before it ended.
@@ -395,7 +395,7 @@ func (p *pair) limits() {
 	if p.Logf("it takes %.3f of 0.3 processors", busy); busy > 0.33 || busy < 0.1 {
 		p.Error("that is not its limit")
 	}
-	if !lab.Contains(fmt.Sprintf("/sys/fs/cgroup/vmctl-guest-%d/memory.max", pid), fmt.Sprint(300<<20)) || jail.Of(pid) == 0 {
+	if !lab.Contains(fmt.Sprintf("/sys/fs/cgroup/vmctl-guest-%d/memory.max", pid), fmt.Sprint(300<<20)) || guard.Of(pid) == 0 {
 		p.Error("it has no limit of memory, or no jail")
 	}
 }

@@ -13,7 +13,7 @@ func RestartNetwork(ctx context.Context, h *Host) error {
 		"ip -n " + h.ns + " link del br0",
 		"ip -n " + h.ns + " link add br0 type bridge stp_state 0 forward_delay 0",
 		"ip -n " + h.ns + " link set eth0 master br0 up",
-		"ip -n " + h.ns + " addr add " + h.Addr + network + " dev br0",
+		"ip -n " + h.ns + " addr add " + h.Addr + netw + " dev br0",
 		"ip -n " + h.ns + " link set br0 up",
 	})
 }

@@ -14,7 +14,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/packaging/testguest"
-	"vmctl/vm/cpu"
+	"vmctl/vm/host"
 )
 
 // GuestFiles are what the test guest is made of.
@@ -41,7 +41,7 @@ func BenchLine() string { return kernelLine(BenchRate) }
 
 func kernelLine(rate int) string {
 	return fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.record=%s:%d guest.rate=%d guest.dirty=%dK",
-		testguest.KernelWords, GuestAddr, network, SwitchAddr, recordPort, rate, rate*50)
+		testguest.KernelWords, GuestAddr, netw, SwitchAddr, recordPort, rate, rate*50)
 }
 
 // CreateGuest makes and starts the test guest on a host. More flags are those
@@ -71,7 +71,7 @@ func (h *Host) CreateBeside(ctx context.Context, name string, files GuestFiles, 
 func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles, line string, flags ...string) (v api.VM, err error) {
 	args := append([]string{"--output", "json", "vm", "create", name, "--disk", "image=" + files.Disk, "--start"}, flags...)
 	// Emulating the larger registers of the default CPU makes these busy guests a quarter slower.
-	for _, usual := range [][]string{{"--memory", memory}, {"--cpu", cpu.Baseline}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", line}} {
+	for _, usual := range [][]string{{"--memory", memory}, {"--cpu", host.Baseline}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", line}} {
 		if !slices.Contains(flags, usual[0]) { // a flag is given once
 			args = append(args, usual...)
 		}
@@ -86,7 +86,7 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles
 // CreateAt makes and starts another guest on a host, with an address of its own on the switch
 // and more words for its kernel.
 func CreateAt(ctx context.Context, h *Host, name, address, words string, files GuestFiles, flags ...string) (v api.VM, err error) {
-	line := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelWords, address, network, Rate, words)
+	line := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelWords, address, netw, Rate, words)
 	return h.create(ctx, name, benchMemory, files, line, append(flags, "--nic", "bridge=br0")...)
 }
 

@@ -16,7 +16,7 @@ import (
 
 	"vmctl/node/api"
 
-	vmnetwork "vmctl/vm/network"
+	"vmctl/vm/network"
 )
 
 // Host is one machine of the lab: a network namespace, its processes and files.
@@ -233,7 +233,7 @@ func (h *Host) dropServicePorts(ctx context.Context) error {
 	return Eventually(ctx, 2*time.Second, func() error {
 		out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-br", "link", "show", "type", "veth").Output()
 		for line := range strings.Lines(string(out)) {
-			if port, _, _ := strings.Cut(line, "@"); strings.HasPrefix(port, vmnetwork.ServicePort) {
+			if port, _, _ := strings.Cut(line, "@"); strings.HasPrefix(port, network.ServicePort) {
 				err = errors.Join(err, h.inside(ctx, "ip", "link", "del", port))
 			}
 		}

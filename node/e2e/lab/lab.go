@@ -17,7 +17,7 @@ import (
 const (
 	SwitchAddr = "10.77.0.1"
 	GuestAddr  = "10.77.0.50"
-	network    = "/24"
+	netw       = "/24"
 	recordPort = 9000
 
 	witnessPort = 7441
@@ -78,7 +78,7 @@ func (l *Lab) wire(ctx context.Context) error {
 		"ip netns add " + s,
 		"ip -n " + s + " link set lo up",
 		"ip -n " + s + " link add sw0 type bridge stp_state 0 forward_delay 0",
-		"ip -n " + s + " addr add " + SwitchAddr + network + " dev sw0",
+		"ip -n " + s + " addr add " + SwitchAddr + netw + " dev sw0",
 		"ip -n " + s + " link set sw0 up",
 	}
 	for _, h := range l.hosts() {
@@ -89,7 +89,7 @@ func (l *Lab) wire(ctx context.Context) error {
 			"ip -n "+s+" link set p"+h.Name+" master sw0 up",
 			"ip -n "+h.ns+" link add br0 type bridge stp_state 0 forward_delay 0",
 			"ip -n "+h.ns+" link set eth0 master br0 up",
-			"ip -n "+h.ns+" addr add "+h.Addr+network+" dev br0",
+			"ip -n "+h.ns+" addr add "+h.Addr+netw+" dev br0",
 			"ip -n "+h.ns+" link set br0 up",
 		)
 	}

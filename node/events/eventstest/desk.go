@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"vmctl/node/events"
-	"vmctl/node/notify"
 	"vmctl/store"
 )
 
@@ -36,7 +35,7 @@ func OpenDB(t *testing.T, path string) *store.DB {
 func NewDesk(t *testing.T, db *store.DB) *Desk {
 	t.Helper()
 	d := &Desk{DB: db}
-	d.Journal = events.NewJournal(db, "a", slog.New(slog.DiscardHandler), func(e notify.Event) {
+	d.Journal = events.NewJournal(db, "a", slog.New(slog.DiscardHandler), func(e events.Event) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		d.Told = append(d.Told, strings.TrimPrefix(e.VM+"/", "/")+e.Kind+string(e.State))

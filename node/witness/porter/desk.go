@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/peer"
-	"vmctl/node/peer/record"
+	"vmctl/node/transport"
+	"vmctl/node/transport/record"
 	"vmctl/snapshot/wire"
 )
 
@@ -148,8 +148,8 @@ func (d *desk) enrol(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 		d.log.Warn("enrolment refused", "cluster", hello.Cluster, "error", fmt.Errorf("%d are under way", maxEnrolling))
 		return
 	}
-	var request peer.EnrolRequest
-	err := peer.Answer(conn, &request, func() (any, error) {
+	var request transport.EnrolRequest
+	err := transport.Answer(conn, &request, func() (any, error) {
 		if request.Cluster != hello.Cluster {
 			return nil, refuse("the request names two clusters")
 		}
@@ -159,7 +159,7 @@ func (d *desk) enrol(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 		if _, err := d.ask(kindEnrol, func(id uint64) any { return enrolment{ID: id, Request: request} }); err != nil {
 			return nil, err
 		}
-		return peer.EnrolReply{Witness: d.name}, nil
+		return transport.EnrolReply{Witness: d.name}, nil
 	})
 	if err != nil {
 		d.log.Info("enrolment refused", "cluster", hello.Cluster, "error", err)

@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/peer/record"
+	"vmctl/node/transport/record"
 	"vmctl/snapshot/wire"
 )
 

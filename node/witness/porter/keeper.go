@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/peer"
-	"vmctl/node/peer/record"
+	"vmctl/node/transport"
+	"vmctl/node/transport/record"
 )
 
 // Command starts a porter. Its descriptors 3 and 4 are what Main expects.
@@ -34,7 +34,7 @@ type Link struct {
 type House interface {
 	// Authority is the certificate of a cluster's authority.
 	Authority(cluster string) ([]byte, error)
-	Enrol(peer.EnrolRequest) error
+	Enrol(transport.EnrolRequest) error
 	Take(Link)
 }
 

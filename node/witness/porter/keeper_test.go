@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
 
@@ -40,7 +40,7 @@ func (h *house) Authority(cluster string) ([]byte, error) {
 	return []byte("cert"), nil
 }
 
-func (h *house) Enrol(r peer.EnrolRequest) error {
+func (h *house) Enrol(r transport.EnrolRequest) error {
 	h.note("enrol " + r.Cluster)
 	return &wire.Refused{Code: "unsafe", Message: "not with this token"}
 }
@@ -209,7 +209,7 @@ func TestWhatThePorterAsks(t *testing.T) {
 	if _, err := d.authority("bank"); err == nil || err.Error() != "no such cluster" {
 		t.Errorf("an unknown cluster: %v", err)
 	}
-	_, err := d.ask(kindEnrol, func(id uint64) any { return enrolment{ID: id, Request: peer.EnrolRequest{Cluster: "bank"}} })
+	_, err := d.ask(kindEnrol, func(id uint64) any { return enrolment{ID: id, Request: transport.EnrolRequest{Cluster: "bank"}} })
 	if refused := new(wire.Refused); !errors.As(err, &refused) || refused.Code != "unsafe" {
 		t.Errorf("a refusal: %v", err)
 	}

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
 
@@ -46,8 +46,8 @@ type authority struct {
 }
 
 type enrolment struct {
-	ID      uint64            `msgpack:"id"`
-	Request peer.EnrolRequest `msgpack:"request"`
+	ID      uint64                 `msgpack:"id"`
+	Request transport.EnrolRequest `msgpack:"request"`
 }
 
 // answer is to an authority or an enrolment. A text is a refusal.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/lease"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 )
 
@@ -64,22 +64,22 @@ func serve(ctx context.Context, l *line, door *net.TCPListener, log *slog.Logger
 	if err != nil {
 		return err
 	}
-	pair, err := peer.OpenWitnessPair(set.Cert, set.Key)
+	pair, err := transport.OpenWitnessPair(set.Cert, set.Key)
 	if err != nil {
 		return err
 	}
 	p.name = set.Name
 	helpers.Go(func() { defer cancel(); p.listen() })
 	helpers.Go(func() { defer cancel(); p.beat(ctx) })
-	server := &peer.Server{
+	server := &transport.Server{
 		Self:    set.Name,
-		Gate:    peer.WitnessGate{Pair: pair, Authority: p.authority},
+		Gate:    transport.WitnessGate{Pair: pair, Authority: p.authority},
 		Options: wire.Options{MaxFrame: maxHello, Buffer: 1 << 10, ReadTimeout: slow, WriteTimeout: slow},
 		Lean:    true,
 		Log:     log,
-		Handlers: map[string]peer.Handler{
-			lease.Purpose:     p.handOver,
-			peer.PurposeEnrol: p.enrol,
+		Handlers: map[string]transport.Handler{
+			lease.Purpose:          p.handOver,
+			transport.PurposeEnrol: p.enrol,
 		},
 	}
 	if err := server.Serve(ctx, &entrance{TCPListener: door}); !errors.Is(err, errCalm) {

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/vm/guard"
-	"vmctl/vm/guard/watchdog"
+	"vmctl/vm/watchdog"
 )
 
 const (

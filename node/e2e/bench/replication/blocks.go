@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 )
 
 // The ways of replicating.
@@ -33,7 +33,7 @@ func diskSize() int64 { return *size << 20 }
 type side struct {
 	program string
 	peer    *child
-	addr    peer.Remote
+	addr    transport.Remote
 }
 
 // blocks is the rig below the guest.
@@ -44,7 +44,7 @@ type blocks struct {
 	port     string  // where it listens
 	self     string  // this program
 	ours     map[string]*side
-	identity peer.Sealed
+	identity transport.Sealed
 	owner    *child  // of ours, or the one that only copies, while its turn lasts
 	load     *writer // connected while a turn lasts
 }
@@ -80,7 +80,7 @@ func newBlocks(ctx context.Context, dir string) (_ rig, err error) {
 	if err := far.export(ctx, "d0", "far"); err != nil {
 		return nil, err
 	}
-	identity, err := peer.Found("bench", "bench", "bench")
+	identity, err := transport.Found("bench", "bench", "bench")
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func newBlocks(ctx context.Context, dir string) (_ rig, err error) {
 
 // follow starts the peer's side of a way of ours.
 func (b *blocks) follow(ctx context.Context, arm, program, replica string) (err error) {
-	s := &side{program: program, addr: peer.Remote{Name: b.identity.Node}}
+	s := &side{program: program, addr: transport.Remote{Name: b.identity.Node}}
 	s.peer, err = startChild(ctx, program, rolePeer, peerOrders{Replica: b.path(replica), Size: diskSize(), Identity: b.identity, Profile: *profile}, &s.addr.Addr)
 	if err == nil {
 		b.ours[arm] = s

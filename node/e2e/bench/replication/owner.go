@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"vmctl/node/e2e/lab"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/nbd"
-	"vmctl/snapshot/replicator"
 	"vmctl/snapshot/wire"
-	disks "vmctl/vm/blocks"
+	"vmctl/vm"
 	"vmctl/vm/qmp"
 )
 
@@ -28,8 +28,8 @@ const interval = 500 * time.Millisecond
 type ownerOrders struct {
 	Monitor, Target, Export string
 	Size                    int64
-	Identity                peer.Sealed
-	Peer                    peer.Remote
+	Identity                transport.Sealed
+	Peer                    transport.Remote
 	Profile                 string
 }
 
@@ -50,20 +50,20 @@ func owner(ctx context.Context) (err error) {
 		return err
 	}
 	defer monitor.Close()
-	mirror := &disks.Mirror{Monitor: monitor, Disks: []string{diskName}, Target: orders.Target, Export: orders.Export}
-	r, err := replicator.New(replicator.Options{
+	mir := &vm.Mirror{Monitor: monitor, Disks: []string{diskName}, Target: orders.Target, Export: orders.Export}
+	r, err := mirror.New(mirror.Options{
 		Guest: guestName, Epoch: 1, Outdated: true,
-		Disks: []replicator.Disk{{Name: diskName, Size: orders.Size, Socket: orders.Target,
-			Source: func(ctx context.Context) (replicator.Source, error) { return nbd.Dial(ctx, orders.Export, diskName) }}},
+		Disks: []mirror.Disk{{Name: diskName, Size: orders.Size, Socket: orders.Target,
+			Source: func(ctx context.Context) (mirror.Source, error) { return nbd.Dial(ctx, orders.Export, diskName) }}},
 		Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
 	}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err
 	}
-	return serveMirror(ctx, told, r, mirror, orders)
+	return serveMirror(ctx, told, r, mir, orders)
 }
 
-func serveMirror(ctx, told context.Context, r *replicator.Replicator, mirror *disks.Mirror, orders ownerOrders) error {
+func serveMirror(ctx, told context.Context, r *mirror.Replicator, mir *vm.Mirror, orders ownerOrders) error {
 	listeners, err := r.Listen()
 	if err != nil {
 		return err
@@ -72,10 +72,10 @@ func serveMirror(ctx, told context.Context, r *replicator.Replicator, mirror *di
 	defer cancel()
 	served, parted := make(chan error, 1), make(chan error, 1)
 	go func() { served <- r.Serve(serving, listeners) }()
-	if err := mirror.Start(ctx); err != nil {
+	if err := mir.Start(ctx); err != nil {
 		return err
 	}
-	identity, err := peer.Open(orders.Identity)
+	identity, err := transport.Open(orders.Identity)
 	if err != nil {
 		return err
 	}
@@ -83,9 +83,9 @@ func serveMirror(ctx, told context.Context, r *replicator.Replicator, mirror *di
 	if err != nil {
 		return err
 	}
-	go func() { parted <- r.Attach(serving, conn, replicator.Peer{}) }()
+	go func() { parted <- r.Attach(serving, conn, mirror.Peer{}) }()
 	err = lab.Eventually(ctx, time.Minute, func() error {
-		if r.State().Phase != replicator.InSync {
+		if r.State().Phase != mirror.InSync {
 			return errors.New("the replica does not become complete")
 		}
 		return nil
@@ -96,14 +96,14 @@ func serveMirror(ctx, told context.Context, r *replicator.Replicator, mirror *di
 	if err == nil {
 		err = mark(told, r)
 	}
-	err = errors.Join(err, mirror.Stop(ctx))
+	err = errors.Join(err, mir.Stop(ctx))
 	cancel()
 	<-parted // says that it was cancelled
 	return errors.Join(err, <-served)
 }
 
 // mark sets the markers of checkpoints until ctx ends.
-func mark(ctx context.Context, r *replicator.Replicator) error {
+func mark(ctx context.Context, r *mirror.Replicator) error {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	for {

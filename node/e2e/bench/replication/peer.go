@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
-	"vmctl/node/peer"
-	"vmctl/snapshot/replicator"
+	"vmctl/node/transport"
+	"vmctl/snapshot/mirror"
 	"vmctl/snapshot/undo"
 	"vmctl/snapshot/wire"
 )
@@ -22,7 +22,7 @@ const (
 type peerOrders struct {
 	Replica  string // path
 	Size     int64
-	Identity peer.Sealed
+	Identity transport.Sealed
 	Profile  string
 }
 
@@ -45,9 +45,9 @@ func follow(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, disk.Close()) }()
 	quiet := slog.New(slog.DiscardHandler)
-	receiver := replicator.NewReceiver(replicator.ReceiverOptions{Guest: guestName, Disks: map[string]*undo.Disk{diskName: disk}}, quiet)
+	receiver := mirror.NewReceiver(mirror.ReceiverOptions{Guest: guestName, Disks: map[string]*undo.Disk{diskName: disk}}, quiet)
 	defer receiver.Stop()
-	identity, err := peer.Open(orders.Identity)
+	identity, err := transport.Open(orders.Identity)
 	if err != nil {
 		return err
 	}
@@ -55,9 +55,9 @@ func follow(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	server := &peer.Server{
-		Self: identity.Node, Gate: peer.NodeGate{Identity: func() *peer.Identity { return identity }, Member: func(string) error { return nil }},
-		Handlers: map[string]peer.Handler{purpose: func(ctx context.Context, conn *wire.Conn, _ wire.Hello) { _ = receiver.Serve(ctx, conn) }},
+	server := &transport.Server{
+		Self: identity.Node, Gate: transport.NodeGate{Identity: func() *transport.Identity { return identity }, Member: func(string) error { return nil }},
+		Handlers: map[string]transport.Handler{purpose: func(ctx context.Context, conn *wire.Conn, _ wire.Hello) { _ = receiver.Serve(ctx, conn) }},
 		Log:      quiet,
 	}
 	if err := say(listener.Addr().String()); err != nil {
@@ -69,13 +69,13 @@ func follow(ctx context.Context) (err error) {
 }
 
 // commit does for each marker what a checkpoint's commit does with the disks.
-func commit(ctx context.Context, receiver *replicator.Receiver, disk *undo.Disk) error {
+func commit(ctx context.Context, receiver *mirror.Receiver, disk *undo.Disk) error {
 	for newest := uint64(0); ; {
 		err := receiver.WaitMark(ctx, newest+1)
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case errors.Is(err, replicator.ErrLinkLost): // between two turns
+		case errors.Is(err, mirror.ErrLinkLost): // between two turns
 			time.Sleep(20 * time.Millisecond)
 			continue
 		case err != nil:

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 )
 
 const (
@@ -24,12 +24,12 @@ const (
 	settle = 15 * time.Second // after the last link was made
 )
 
-func readToken(dir string) (peer.Token, error) {
+func readToken(dir string) (transport.Token, error) {
 	data, err := os.ReadFile(filepath.Join(dir, "token"))
 	if err != nil {
-		return peer.Token{}, err
+		return transport.Token{}, err
 	}
-	return peer.ParseToken(strings.TrimSpace(string(data)), peer.WitnessToken)
+	return transport.ParseToken(strings.TrimSpace(string(data)), transport.WitnessToken)
 }
 
 // startWitness runs the program; stop ends it.
@@ -124,7 +124,7 @@ func measure(ctx context.Context, n int) (f figures, err error) {
 }
 
 // enrolPairs makes pairs that the witness knows.
-func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*peer.Identity, err error) {
+func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*transport.Identity, err error) {
 	for i := range n {
 		a, b, err := pair(fmt.Sprintf("shop%d", i))
 		if err != nil {
@@ -133,17 +133,17 @@ func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*peer.Identi
 		if err := enrol(ctx, a, listen, dir); err != nil {
 			return nil, err
 		}
-		pairs = append(pairs, [2]*peer.Identity{a, b})
+		pairs = append(pairs, [2]*transport.Identity{a, b})
 	}
 	return pairs, nil
 }
 
-func addPair(ctx context.Context, ids [2]*peer.Identity, real bool, dir string, answers *times, nodes *sync.WaitGroup) error {
+func addPair(ctx context.Context, ids [2]*transport.Identity, real bool, dir string, answers *times, nodes *sync.WaitGroup) error {
 	token, err := readToken(dir)
 	if err != nil {
 		return err
 	}
-	to := peer.Remote{Addr: listen, Fingerprint: token.Fingerprint}
+	to := transport.Remote{Addr: listen, Fingerprint: token.Fingerprint}
 	a, err := newNode(ctx, ids[0], ids[1], to, answers)
 	if err != nil {
 		return err
@@ -160,7 +160,7 @@ func addPair(ctx context.Context, ids [2]*peer.Identity, real bool, dir string, 
 			if real {
 				n.run(ctx, guests, after)
 			} else {
-				n.repeat(ctx, ha.NodeID(peer.WitnessID(token.Fingerprint)), guests, after)
+				n.repeat(ctx, ha.NodeID(transport.WitnessID(token.Fingerprint)), guests, after)
 			}
 			n.links.Wait()
 		})

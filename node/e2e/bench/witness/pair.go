@@ -12,7 +12,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/lease"
-	"vmctl/node/peer"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 	"vmctl/vm/guard"
 )
@@ -31,11 +31,11 @@ type node struct {
 }
 
 // pair makes a cluster of two nodes with their identities.
-func pair(name string) (a, b *peer.Identity, err error) {
-	if a, err = peer.Found(uuid.NewString(), name, name+"-host-a"); err != nil {
+func pair(name string) (a, b *transport.Identity, err error) {
+	if a, err = transport.Found(uuid.NewString(), name, name+"-host-a"); err != nil {
 		return nil, nil, err
 	}
-	key, err := peer.NewKey()
+	key, err := transport.NewKey()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -47,23 +47,23 @@ func pair(name string) (a, b *peer.Identity, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	reply, err := a.Admit(peer.JoinRequest{Node: name + "-host-b", PublicKey: public}, nil)
+	reply, err := a.Admit(transport.JoinRequest{Node: name + "-host-b", PublicKey: public}, nil)
 	if err != nil {
 		return nil, nil, err
 	}
 	reply.Sealed.Node, reply.Sealed.Key = name+"-host-b", key
-	b, err = peer.Open(reply.Sealed)
+	b, err = transport.Open(reply.Sealed)
 	return a, b, err
 }
 
 // newNode makes a node whose lease links lead to the witness only.
-func newNode(ctx context.Context, id, other *peer.Identity, to peer.Remote, times *times) (*node, error) {
+func newNode(ctx context.Context, id, other *transport.Identity, to transport.Remote, times *times) (*node, error) {
 	n := &node{
 		self: ha.NodeID(id.Node), events: make(chan ha.Event, 1024), sent: map[uint64]time.Time{}, times: times,
 	}
 	cluster := ha.Cluster{
 		Gen: 1, By: "a", Nodes: [2]ha.NodeID{n.self, ha.NodeID(other.Node)},
-		Mode: ha.ModeWitness, Witness: ha.NodeID(peer.WitnessID(to.Fingerprint)),
+		Mode: ha.ModeWitness, Witness: ha.NodeID(transport.WitnessID(to.Fingerprint)),
 	}
 	core, err := ha.NewCore(ha.Setup{
 		Self: n.self, Boot: 1, Timing: ha.DefaultTiming(), Start: ha.Time(guard.Now()), Cluster: cluster,
@@ -160,7 +160,7 @@ func (n *node) send(a ha.Send) {
 }
 
 // enrol makes the witness serve a pair.
-func enrol(ctx context.Context, id *peer.Identity, addr, dir string) error {
+func enrol(ctx context.Context, id *transport.Identity, addr, dir string) error {
 	token, err := readToken(dir)
 	if err == nil {
 		_, err = id.Enrol(ctx, addr, token)

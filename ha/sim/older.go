@@ -1,0 +1,51 @@
+package sim
+
+import (
+	"slices"
+
+	"vmctl/ha"
+)
+
+// Event is what an agent of that version makes of an event.
+func Event(ev ha.Event) ha.Event {
+	switch e := ev.(type) {
+	case ha.Received:
+		return ha.Received{Message: Message(e.Message)}
+	case ha.SetCluster:
+		e.Cluster.Lease = 0
+		return e
+	}
+	return ev
+}
+
+// Message is what is left of a message that such an agent sends or hears.
+func Message(m ha.Message) ha.Message {
+	switch m := m.(type) {
+	case ha.Heartbeat:
+		m.Cluster.Lease = 0
+		m.Renewals, m.Handovers = records(m.Renewals), records(m.Handovers)
+		return m
+	case ha.Ack:
+		m.Lengths = false
+		m.Records, m.Grants = records(m.Records), slices.Clone(m.Grants)
+		for i := range m.Grants {
+			m.Grants[i].Record.Lease = 0
+		}
+		return m
+	case ha.AskReply:
+		m.Record.Lease = 0
+		return m
+	case ha.ClaimReply:
+		m.Record.Lease = 0
+		return m
+	}
+	return m
+}
+
+func records(list []ha.Record) []ha.Record {
+	list = slices.Clone(list)
+	for i := range list {
+		list[i].Lease = 0
+	}
+	return list
+}

@@ -1,0 +1,54 @@
+package sim
+
+// Queue is a heap of what will happen, the earliest first; what comes at the
+// same instant keeps its order. (container/heap would allocate for every entry.)
+type Queue []Entry
+
+// Entry is something that will happen.
+type Entry struct {
+	At     int64
+	Serial uint64
+	Run    func()
+}
+
+func (q Queue) less(i, j int) bool {
+	return q[i].At < q[j].At || (q[i].At == q[j].At && q[i].Serial < q[j].Serial)
+}
+
+// Push adds one.
+func (q *Queue) Push(e Entry) {
+	*q = append(*q, e)
+	list := *q
+	for i := len(list) - 1; i > 0; {
+		up := (i - 1) / 2
+		if !list.less(i, up) {
+			return
+		}
+		list[i], list[up] = list[up], list[i]
+		i = up
+	}
+}
+
+// Pop takes the earliest out; there must be one.
+func (q *Queue) Pop() Entry {
+	list := *q
+	first, last := list[0], len(list)-1
+	list[0] = list[last]
+	list[last].Run = nil
+	list = list[:last]
+	*q = list
+	for i := 0; ; {
+		down := 2*i + 1
+		if down >= last {
+			return first
+		}
+		if down+1 < last && list.less(down+1, down) {
+			down++
+		}
+		if !list.less(down, i) {
+			return first
+		}
+		list[i], list[down] = list[down], list[i]
+		i = down
+	}
+}

@@ -1,0 +1,186 @@
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// rooms are those of the module, the highest first: an import may only point to a
+// lower line, or stay in its room. A package that no line names belongs to the
+// room that it lies in. A room may be here before it has a package.
+var rooms = []string{
+	".",
+	"node/cli node/e2e packaging",
+	"node node/witness",
+	"node/backup",
+	"node/service",
+	"node/guest",
+	"node/replication",
+	"node/run",
+	"node/state",
+	"node/audit node/cluster",
+	"node/events node/lease node/admission node/clock node/doctor node/metrics node/web",
+	"node/api node/records node/task node/transport",
+	"migrate node/throttle",
+	"snapshot",
+	"vm",
+	"ha store",
+}
+
+// levels are the rooms' heights.
+var levels = func() map[string]int {
+	levels := map[string]int{}
+	for i, line := range rooms {
+		for _, room := range strings.Fields(line) {
+			levels[room] = len(rooms) - i
+		}
+	}
+	return levels
+}()
+
+// only says which rooms alone may import a module from outside, or a package that
+// is another one's own business.
+var only = map[string][]string{
+	"go.etcd.io/bbolt":                    {"store"},
+	"github.com/urfave/cli/v2":            {"node/cli"},
+	"github.com/vishvananda/netlink":      {"vm", "node/e2e"},
+	"github.com/digitalocean/go-qemu/qmp": {"vm"},
+	"github.com/minio/minio-go/v7":        {"snapshot"},
+	"vmctl/vm/qmp":                        {"vm", "node/e2e"},
+}
+
+type goPackage struct {
+	ImportPath, Dir, Doc                                     string
+	Imports, TestImports, XTestImports, GoFiles, TestGoFiles []string
+}
+
+func packages(t *testing.T) []goPackage {
+	t.Helper()
+	out, err := exec.Command("go", "list", allTags, "-json", "./...").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var list []goPackage
+	for decoder := json.NewDecoder(bytes.NewReader(out)); decoder.More(); {
+		var p goPackage
+		if err := decoder.Decode(&p); err != nil {
+			t.Fatal(err)
+		}
+		list = append(list, p)
+	}
+	return list
+}
+
+// roomOf is the room a package is in: the longest of levels that holds it.
+func roomOf(importPath string) (room string, known bool) {
+	path := strings.TrimPrefix(strings.TrimPrefix(importPath, "vmctl"), "/")
+	if path == "" {
+		return ".", true
+	}
+	for r := path; r != "."; r = filepath.Dir(r) {
+		if _, ok := levels[r]; ok {
+			return r, true
+		}
+	}
+	return "", false
+}
+
+// badArrow says what is wrong with an import, or nothing. A test may use its
+// neighbours, and what is another package's own business, but nothing above.
+func badArrow(from, to string, test bool) string {
+	room, known := roomOf(from)
+	if !known {
+		return from + " is in no room"
+	}
+	ours := within(to, "vmctl")
+	if room == "ha" && !ours && strings.Contains(to, ".") {
+		return from + " imports " + to + ": ha uses the standard library only"
+	}
+	for path, importers := range only {
+		if within(to, path) && !slices.Contains(importers, room) && !(test && ours) {
+			return from + " imports " + to + ", which belongs to " + strings.Join(importers, ", ")
+		}
+	}
+	if !ours {
+		return ""
+	}
+	target, known := roomOf(to)
+	switch {
+	case !known:
+		return to + " is in no room"
+	case room == target, levels[target] < levels[room], test && levels[target] == levels[room]:
+		return ""
+	case room == "node/e2e" && within(to, "vmctl/packaging/testguest"):
+		return "" // the tests' own guest
+	}
+	return from + " imports " + to + ": arrows run down only"
+}
+
+// within says whether a path is dir or below it.
+func within(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
+
+func TestArrows(t *testing.T) {
+	for _, p := range packages(t) {
+		for _, to := range slices.Concat(p.TestImports, p.XTestImports) {
+			if bad := badArrow(p.ImportPath, to, true); bad != "" {
+				t.Errorf("a test of %s", bad)
+			}
+		}
+		for _, to := range p.Imports {
+			if bad := badArrow(p.ImportPath, to, false); bad != "" {
+				t.Error(bad)
+			}
+			if within(to, "vmctl") && strings.HasSuffix(to, "test") && !strings.HasSuffix(p.ImportPath, "test") {
+				t.Errorf("%s imports %s, which is for tests only", p.ImportPath, to)
+			}
+		}
+	}
+}
+
+// TestArrowsAreSeen makes sure that the test above can fail.
+func TestArrowsAreSeen(t *testing.T) {
+	for _, test := range []struct {
+		from, to     string
+		good, tested bool // in a program, in a test
+	}{
+		{"vmctl", "vmctl/node/cli", true, true},
+		{"vmctl/node/e2e/lab", "vmctl/packaging/testguest/work", true, true},
+		{"vmctl/node", "vmctl/packaging/testguest", false, false},
+		{"vmctl/node/api", "vmctl/node/cli", false, false},
+		{"vmctl/node", "vmctl/node/guest", true, true},
+		{"vmctl/node/guest", "vmctl/node", false, false},
+		{"vmctl/node/replication", "vmctl/node/guest", false, false},
+		{"vmctl/node/audit", "vmctl/node/cluster", false, true},
+		{"vmctl/node/api", "vmctl/node/lease", false, false},
+		{"vmctl/node/events", "vmctl/node/lease", false, true},
+		{"vmctl/node/lease", "vmctl/node/transport", true, true},
+		{"vmctl/node/unheard/of", "vmctl/node/witness/porter", false, true},
+		{"vmctl/migrate", "vmctl/snapshot/mirror", true, true},
+		{"vmctl/snapshot/memory", "vmctl/node", false, false},
+		{"vmctl/snapshot", "vmctl/migrate", false, false},
+		{"vmctl/vm", "vmctl/snapshot", false, false},
+		{"vmctl/store", "vmctl/vm", false, false},
+		{"vmctl/ha", "vmctl/store", false, true},
+		{"vmctl/ha/sim", "vmctl/ha", true, true},
+		{"vmctl/ha/sim", "golang.org/x/sys/unix", false, false},
+		{"vmctl/vm/host", "vmctl/vm/qmp", true, true},
+		{"vmctl/node/e2e/bench/burdened", "vmctl/vm/qmp", true, true},
+		{"vmctl/node", "vmctl/vm/qmp", false, true},
+		{"vmctl/snapshot", "vmctl/vm/qmp/qmptest", false, true},
+		{"vmctl/node", "go.etcd.io/bbolt", false, false},
+		{"vmctl/node/api", "github.com/urfave/cli/v2", false, false},
+		{"vmctl/attic", "fmt", false, false},
+	} {
+		if bad := badArrow(test.from, test.to, false); (bad == "") != test.good {
+			t.Errorf("%s -> %s: %q", test.from, test.to, bad)
+		}
+		if bad := badArrow(test.from, test.to, true); (bad == "") != test.tested {
+			t.Errorf("a test of %s -> %s: %q", test.from, test.to, bad)
+		}
+	}
+}

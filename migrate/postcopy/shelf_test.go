@@ -1,0 +1,87 @@
+package postcopy
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+// TestShelf: memory is there for whom it was given to, and nobody runs on what was not.
+func TestShelf(t *testing.T) {
+	dir := t.TempDir()
+	memory := filepath.Join(dir, "a.ram")
+	if err := os.WriteFile(memory, []byte("memory"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	const guest, token = "a", "0123456789abcdef"
+	s := Shelf{dir}
+	for _, token := range []string{"00112233445566778899", token} {
+		if err := s.Lay(guest, token, memory); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if left, _ := filepath.Glob(filepath.Join(dir, "a.*-*")); len(left) != 1 {
+		t.Errorf("not only the last: %v", left)
+	}
+	want := func(what string, only, there bool) {
+		t.Helper()
+		file, err := s.Open(guest, token, only)
+		if err == nil {
+			file.Close()
+		}
+		if there != (err == nil) || err != nil && !errors.Is(err, ErrGone) {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	want("laid down", false, true)
+	want("not given", true, false)
+	if err := errors.Join(s.Give(guest, token), s.Tidy(), s.Prune(), os.Remove(memory)); err != nil {
+		t.Fatal(err)
+	}
+	want("given", true, true)
+	if !s.Wanted() || !s.Has(guest) || s.Has("b") {
+		t.Error("nobody waits for memory that was just given")
+	}
+	if err := os.Chtimes(s.path(guest, token, given), time.Time{}, time.Now().Add(-shelfLife)); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Prune(); err != nil || s.Wanted() {
+		t.Fatal("still kept", err)
+	}
+	want("forgotten", false, false)
+	for _, bad := range []string{"", "../../etc", "0123456789abcdeg"} {
+		if _, err := s.Open(guest, bad, false); !errors.Is(err, ErrGone) {
+			t.Errorf("%q: %v", bad, err)
+		}
+	}
+	if err := os.WriteFile(s.path(guest, token, leaving), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Tidy(); err != nil {
+		t.Fatal(err)
+	}
+	want("left by an earlier agent", false, false)
+	if err := s.Remove(guest, token); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestOpenWhileGiven: memory that is given away between two looks for it is not gone.
+func TestOpenWhileGiven(t *testing.T) {
+	const guest, token = "a", "0123456789abcdef"
+	s := Shelf{t.TempDir()}
+	if err := os.WriteFile(s.path(guest, token, leaving), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	file, err := s.openWith(func(path string) (*os.File, error) {
+		file, err := os.Open(path)
+		_ = s.Give(guest, token) // works once
+		return file, err
+	}, guest, token, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	file.Close()
+}

@@ -1,0 +1,197 @@
+package audit
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"go.yaml.in/yaml/v3"
+
+	"vmctl/vm/parse"
+	"vmctl/vm/redact"
+)
+
+// Limits on what a client can put into an event, in characters, and on the YAML that is parsed for it.
+const (
+	mostName    = 64
+	mostValue   = 200
+	mostReason  = 400
+	mostChanges = 1500
+	mostYAML    = 128 << 10
+	mostFields  = 256
+)
+
+// clean makes a client's text one line of at most limit characters, without secrets or
+// control characters.
+func clean(s string, limit int) string {
+	const mostSearched = 8 << 10
+	if len(s) > mostSearched { // a cut could leave half a secret, which redact would not recognise
+		return fmt.Sprintf("(%d bytes)", len(s))
+	}
+	s = strings.Map(func(r rune) rune {
+		switch {
+		case unicode.IsSpace(r):
+			return ' '
+		case !unicode.IsPrint(r):
+			return unicode.ReplacementChar
+		}
+		return r
+	}, redact.Text(s))
+	if letters := []rune(s); len(letters) > limit {
+		return string(letters[:limit]) + "..."
+	}
+	return s
+}
+
+// field is a value of a request, such as disks.0.size.
+type field struct {
+	path, value string
+	secret      bool
+}
+
+// arguments are the query parameters and the body of a request.
+type arguments struct {
+	known  map[string]bool // the names that the call has; a mistyped one may hold a secret
+	fields []field
+	forced bool
+	more   bool // the request has more than fields shows
+}
+
+func parseArguments(known map[string]bool, query url.Values, body []byte) *arguments {
+	a := &arguments{known: known}
+	for _, name := range slices.Sorted(maps.Keys(query)) {
+		if known[name] {
+			a.fields = append(a.fields, field{name, query.Get(name), redact.IsSecret(name)})
+		}
+	}
+	// Decoded as the handlers decode it, so that no spelling or padding hides it.
+	var overrides struct {
+		Force          bool
+		ConfirmPeerOff bool `json:"confirm_peer_off"`
+	}
+	_ = json.Unmarshal(body, &overrides) // a spec may be YAML, and is forced by the query
+	a.forced = known["force"] && (overrides.Force || query.Get("force") == "true") || known["confirm_peer_off"] && overrides.ConfirmPeerOff
+	a.addBody(body)
+	return a
+}
+
+func (a *arguments) addBody(body []byte) {
+	body = parse.UTF8(body)
+	var compact bytes.Buffer
+	if json.Compact(&compact, body) == nil {
+		body = compact.Bytes()
+	}
+	var value any // YAML lacks some of JSON's escapes, so these are normalised
+	if len(body) <= mostYAML && json.Unmarshal(body, &value) == nil && bytes.Contains(body, []byte(`\`)) {
+		body, _ = json.Marshal(value)
+	}
+	var document yaml.Node
+	if len(body) > mostYAML || parse.Unmarshal(body, &document) != nil {
+		a.more = true
+		return
+	}
+	for _, node := range document.Content {
+		a.add("", node, false)
+	}
+}
+
+// add flattens a node. It does not follow aliases, so its work is linear.
+func (a *arguments) add(path string, node *yaml.Node, secret bool) {
+	below := func(name string) string { return strings.TrimPrefix(path+"."+name, ".") }
+	switch {
+	case len(a.fields) >= mostFields || len(path) > mostName || node.Kind == yaml.AliasNode:
+		a.more = true
+	case node.Kind == yaml.MappingNode:
+		for i := 0; i+1 < len(node.Content); i += 2 {
+			if name := strings.ToLower(node.Content[i].Value); a.known[name] {
+				a.add(below(name), node.Content[i+1], secret || redact.IsSecret(name))
+			} else {
+				a.more = true
+			}
+		}
+	case node.Kind == yaml.SequenceNode && len(node.Content) > 0:
+		for i, item := range node.Content {
+			a.add(below(strconv.Itoa(i)), item, secret)
+		}
+	case path != "":
+		a.fields = append(a.fields, field{path, node.Value, secret})
+	}
+}
+
+func (a *arguments) get(path string) string {
+	for _, f := range slices.Backward(a.fields) { // the last of two counts
+		if f.path == path {
+			return f.value
+		}
+	}
+	return ""
+}
+
+func (a *arguments) secrets() (values []string) {
+	for _, f := range a.fields {
+		if f.secret {
+			values = append(values, f.value)
+		}
+	}
+	return values
+}
+
+// describe lists the fields. If before has the values that they replace, it lists those too,
+// and leaves out the fields that stay the same.
+func (a *arguments) describe(before *arguments) string {
+	var list []string
+	for _, f := range a.fields {
+		empty := f.value == "" || f.value == "0" || f.value == "false" || f.value == "null"
+		switch {
+		case f.path == "force":
+		case before == nil && empty && f.path != "on": // clients send the options that nobody gave
+		case f.secret:
+			list = append(list, f.path+"="+redact.Mask)
+		case before == nil || before.get(f.path) == "":
+			list = append(list, f.path+"="+quote(f.value))
+		case before.get(f.path) != f.value:
+			list = append(list, f.path+"="+quote(f.value)+" (was "+quote(before.get(f.path))+")")
+		}
+	}
+	if before != nil {
+		list = append(list, a.dropped(before)...)
+	}
+	described := []rune(strings.Join(list, " "))
+	if a.more || len(described) > mostChanges {
+		return strings.TrimSpace(string(described[:min(len(described), mostChanges)]) + " ...")
+	}
+	return string(described)
+}
+
+// listItem matches the path of something in a list, and captures the path of the list.
+var listItem = regexp.MustCompile(`^(.*?)\.\d+(?:\.|$)`)
+
+// dropped lists what a list loses: a change replaces it whole.
+func (a *arguments) dropped(before *arguments) (list []string) {
+	for _, old := range before.fields {
+		m := listItem.FindStringSubmatch(old.path)
+		replaced := m != nil && slices.ContainsFunc(a.fields, func(f field) bool { return f.path == m[1] || strings.HasPrefix(f.path, m[1]+".") })
+		if replaced && !old.secret && old.value != "" && a.get(old.path) == "" {
+			list = append(list, old.path+`="" (was `+quote(old.value)+")")
+		}
+	}
+	return list
+}
+
+// quote keeps a value from passing for further fields.
+func quote(value string) string {
+	if strings.Contains(value, "://") {
+		value = redact.URL(value)
+	}
+	if value = clean(value, mostValue); value == "" || strings.ContainsAny(value, ` "`) {
+		return strconv.Quote(value)
+	}
+	return value
+}

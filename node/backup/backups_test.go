@@ -1,0 +1,404 @@
+package backup
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/johannesboyne/gofakes3"
+	"github.com/johannesboyne/gofakes3/backend/s3mem"
+
+	"vmctl/node/api"
+	"vmctl/node/events/eventstest"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/replication"
+	"vmctl/node/service"
+	"vmctl/node/state"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+	"vmctl/snapshot/shmtest"
+	"vmctl/vm"
+)
+
+func TestMain(m *testing.M) { os.Exit(shmtest.Main(m)) }
+
+// bench is a node without guests that has snapshots.
+type bench struct {
+	*Backups
+	t    *testing.T
+	desk *eventstest.Desk
+	dir  string
+}
+
+func newBench(t *testing.T) *bench {
+	dir := t.TempDir()
+	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
+	t.Cleanup(func() { _ = db.Close() })
+	desk, log := eventstest.NewDesk(t, db), slog.New(slog.DiscardHandler)
+	layout := func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) }
+	host := &guest.Host{Planner: guest.PlannerNew("a"), State: state.Host{Name: "a", Layout: layout, DB: db, Log: log}, Standby: &replication.StandbyHost{}, Protect: &replication.Host{}}
+	beside := service.Beside{Commands: &service.Commands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewAll(host)}}
+	b := &bench{t: t, desk: desk, dir: dir, Backups: &Backups{
+		Commands: beside, Alarms: desk.Alarms, Book: &Book{DB: db, Soon: func() {}},
+		Snapshots: &Snapshots{Commands: beside, Local: snapshot.NewLocal(filepath.Join(dir, "snapshots")), Peer: &Peer{Name: func() string { return "" }}},
+	}}
+	return b
+}
+
+func (b *bench) must(err error) {
+	b.t.Helper()
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+func noise(seed uint64, length int) []byte {
+	data := make([]byte, length)
+	_, _ = rand.NewChaCha8([32]byte{byte(seed)}).Read(data)
+	return data
+}
+
+// notForBackup is the name of a snapshot that its user has taken.
+const notForBackup = prefix + "20261224-103015"
+
+// snapshot keeps a guest with this disk on the node.
+func (b *bench) snapshot(vmName, name string, disk []byte, changes ...func(*snapshot.Record)) snapshot.Snapshot {
+	b.t.Helper()
+	shelf, err := b.Snapshots.Local.Shelf(b.t.Context())
+	b.must(err)
+	raw, err := repository.Open(b.t.Context(), b.Snapshots.Local.Place(), repository.Options{})
+	b.must(err)
+	w, err := raw.Begin(b.t.Context(), nil)
+	b.must(err)
+	b.must(w.Stream(b.t.Context(), "disk.disk0", int64(len(disk)), repository.BytesSource(disk), nil))
+	about := snapshot.Record{
+		ID: strings.ToUpper(vmName + name), VM: vmName + "-uuid", Name: name, Node: "a", Time: time.Now(), Bytes: int64(len(disk)), Backup: strings.HasPrefix(name, prefix) && name != notForBackup,
+		Spec: vm.Spec{Name: vmName}, Disks: []snapshot.Disk{{Name: "disk0", Size: int64(len(disk))}},
+	}
+	for _, change := range changes {
+		change(&about)
+	}
+	record, err := json.Marshal(about)
+	b.must(err)
+	kept, err := w.Commit(b.t.Context(), repository.Description{Guest: vmName, Time: time.Now(), More: map[string]string{"record": string(record)}})
+	b.must(err)
+	one, err := shelf.Get(b.t.Context(), kept.ID)
+	b.must(err)
+	return one
+}
+
+func (b *bench) place(name string) records.BackupPlace {
+	b.t.Helper()
+	p, err := b.Book.place(name)
+	b.must(err)
+	return p
+}
+
+// directory adds a place, and gives its path.
+func (b *bench) directory(name string) string {
+	b.t.Helper()
+	dir := b.t.TempDir()
+	_, err := b.AddPlace(b.t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + dir, Key: "key"})
+	b.must(err)
+	return dir
+}
+
+// backup copies a snapshot to a place.
+func (b *bench) backup(place string, one snapshot.Snapshot) there {
+	b.t.Helper()
+	_, err := b.bring(b.t.Context(), b.place(place), one, quiet)
+	b.must(err)
+	found, err := b.choose(b.t.Context(), one.VM, api.BackupRestoreOptions{ID: one.ID, Place: place})
+	b.must(err)
+	return found
+}
+
+// guest adds one of this node, which is off.
+func (b *bench) guest(name string) *guest.Guest {
+	g := b.Commands.Guests.New(vm.Spec{Name: name, UUID: name + "-uuid"})
+	g.Place("a", 1)
+	b.Commands.Guests.Add(g)
+	return g
+}
+
+// flip damages all files that match a pattern.
+func (b *bench) flip(pattern ...string) {
+	b.t.Helper()
+	paths, err := filepath.Glob(filepath.Join(pattern...))
+	b.must(err)
+	for _, path := range paths {
+		data, err := os.ReadFile(path)
+		b.must(err)
+		data[len(data)/2] ^= 1
+		b.must(os.WriteFile(path, data, 0o600))
+	}
+}
+
+func unheard(api.BackupWork) {}
+
+// file is what backups are written to.
+type file []byte
+
+func (f file) WriteAt(p []byte, off int64) (int, error) { return copy(f[off:], p), nil }
+
+// has sees that a place has a backup with this disk.
+func (b *bench) has(place string, one snapshot.Snapshot, disk []byte) {
+	b.t.Helper()
+	list, err := b.in(b.t.Context(), b.place(place))
+	b.must(err)
+	for _, t := range list {
+		if t.ID != one.ID {
+			continue
+		}
+		read := make(file, len(disk))
+		b.must(t.shelf.Disk(b.t.Context(), t.Key, "disk0", read, func(int) {}))
+		if !bytes.Equal(read, disk) {
+			b.t.Errorf("%s has another disk in %s", one.ID, place)
+		}
+		return
+	}
+	b.t.Errorf("%s is not in %s: %+v", one.ID, place, list)
+}
+
+func quiet(int64) {}
+
+func code(err error) api.Code {
+	if err == nil {
+		return ""
+	}
+	return api.AsError(err).Code
+}
+
+// TestDirectory adds a directory, on this node and on one that has never seen it, and tells what
+// is wrong with others.
+func TestDirectory(t *testing.T) {
+	b, other := newBench(t), newBench(t)
+	dir := t.TempDir()
+	add := func(on *bench, name, url, key string) (api.BackupPlace, error) {
+		return on.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: url, Key: key})
+	}
+	added, err := add(b, "nas", "dir:"+dir, "")
+	b.must(err)
+	if !added.New || added.Key == "" || !added.Sealed || added.Reason != "" {
+		t.Errorf("a new place: %+v", added)
+	}
+	disk := noise(1, 3<<20)
+	one := b.snapshot("web", "first", disk)
+	_, err = b.bring(t.Context(), b.place("nas"), one, quiet)
+	b.must(err)
+	b.has("nas", one, disk)
+	full := t.TempDir()
+	b.must(os.WriteFile(filepath.Join(full, "mine"), nil, 0o600))
+	for _, bad := range []struct {
+		name, url, key string
+		code           api.Code
+		says           string
+	}{
+		{"nas", "dir:" + dir, "", api.Usage, "no key was given"},
+		{"nas", "dir:" + dir, "guess", api.Usage, "not the one"},
+		{"gone", "dir:" + filepath.Join(dir, "nowhere"), "", api.NotFound, "no directory"},
+		{"full", "dir:" + full, "", api.Conflict, "other files, such as mine"},
+		{"here", "dir:here", "", api.Usage, "slash"},
+		{"ftp", "ftp://x", "", api.Usage, "no place for backups"},
+		{"../x", "dir:" + dir, "", api.Usage, "no name"},
+	} {
+		if _, err := add(other, bad.name, bad.url, bad.key); code(err) != bad.code || !strings.Contains(fmt.Sprint(err), bad.says) {
+			t.Errorf("%s at %s: %v", bad.name, bad.url, err)
+		}
+	}
+	again, err := add(other, "nas", "dir:"+dir, added.Key+"\n")
+	b.must(err)
+	if again.New || again.Key != "" || again.Backups != 1 {
+		t.Errorf("a place that has backups: %+v", again)
+	}
+	list, err := other.Backups.Backups(t.Context(), "web")
+	b.must(err)
+	if len(list.Backups) != 1 || list.Backups[0].ID != one.ID {
+		t.Errorf("the other node finds %+v", list)
+	}
+	b.must(other.RemovePlace(t.Context(), "nas"))
+	if places, err := other.Places(t.Context()); err != nil || len(places) > 0 {
+		t.Errorf("removed, and there is %+v: %v", places, err)
+	}
+	b.has("nas", one, disk)
+}
+
+// bucket is a real S3 server on loopback, whose answers can be kept back.
+func bucket(t *testing.T) (url string, away *atomic.Bool) {
+	t.Helper()
+	away = &atomic.Bool{}
+	handler := gofakes3.New(s3mem.New()).Server()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if away.Load() {
+			http.Error(w, "away", http.StatusServiceUnavailable)
+			return
+		}
+		handler.ServeHTTP(w, r)
+	}))
+	t.Cleanup(server.Close)
+	return server.URL, away
+}
+
+// TestBucket has to be there: a name that was mistyped makes none.
+func TestBucket(t *testing.T) {
+	b := newBench(t)
+	url, _ := bucket(t)
+	options := api.BackupPlaceOptions{Name: "cloud", URL: "s3:" + url + "/site/x", AccessKey: "a", SecretKey: "b", Region: "us-east-1"}
+	if _, err := b.AddPlace(t.Context(), options); code(err) != api.Unreachable || !strings.Contains(err.Error(), "there is no bucket") {
+		t.Fatalf("no bucket: %v", err)
+	}
+	made, err := repository.NewBucket(repository.BucketOptions{URL: options.URL, AccessKey: "a", SecretKey: "b", Region: "us-east-1"})
+	b.must(err)
+	b.must(made.Prepare(t.Context(), nil))
+	added, err := b.AddPlace(t.Context(), options)
+	b.must(err)
+	told, err := json.Marshal(added)
+	b.must(err)
+	if strings.Contains(string(told), "secret") || !added.New {
+		t.Errorf("added: %s", told)
+	}
+	disk := noise(2, 2<<20)
+	one := b.snapshot("web", "first", disk)
+	_, err = b.bring(t.Context(), b.place("cloud"), one, quiet)
+	b.must(err)
+	b.has("cloud", one, disk)
+}
+
+// TestPulledAway pulls a disk out in the middle of a copy. The snapshot waits, and is copied when
+// the disk is back.
+func TestPulledAway(t *testing.T) {
+	b := newBench(t)
+	dir := filepath.Join(t.TempDir(), "usb")
+	b.must(os.Mkdir(dir, 0o700))
+	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "usb", URL: "dir:" + dir})
+	b.must(err)
+	disk := noise(3, 20<<20)
+	one := b.snapshot("web", "backup-1", disk)
+	b.must(b.owe(t.Context(), one.VM, "usb", one))
+	pulled := false
+	_, err = b.bring(t.Context(), b.place("usb"), one, func(read int64) {
+		if !pulled && read > 0 {
+			pulled = true
+			b.must(os.Rename(dir, dir+"-pulled"))
+			b.must(os.Mkdir(dir, 0o700)) // what the disk was mounted on
+		}
+	})
+	if !pulled {
+		t.Fatalf("the copy reported no progress before its commit: %v", err)
+	}
+	if !errors.Is(err, repository.ErrAway) {
+		t.Fatalf("the disk is gone, and: %v", err)
+	}
+	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
+		t.Errorf("written into the empty directory: %v, %v", left, err)
+	}
+	waiting := func() records.BackupGuest {
+		list, err := b.Book.guests(one.VM)
+		b.must(err)
+		if len(list) != 1 {
+			t.Fatalf("on record are %+v", list)
+		}
+		return list[0]
+	}
+	if r := waiting(); r.Waiting != one.ID || !strings.Contains(r.Failure, "away") || !r.Last.IsZero() {
+		t.Errorf("while it is away: %+v", r)
+	}
+	b.must(os.Remove(dir))
+	b.must(os.Rename(dir+"-pulled", dir))
+	_, err = b.bring(t.Context(), b.place("usb"), one, quiet)
+	b.must(err)
+	b.has("usb", one, disk)
+	if r := waiting(); r.Waiting != "" || r.Failure != "" || r.LastID != one.ID {
+		t.Errorf("when it is back: %+v", r)
+	}
+}
+
+// TestDisksTakeTurns mounts one disk after the other in the same place, sealed by the same key.
+func TestDisksTakeTurns(t *testing.T) {
+	b := newBench(t)
+	dir := filepath.Join(t.TempDir(), "usb")
+	b.must(os.Mkdir(dir, 0o700))
+	options := api.BackupPlaceOptions{Name: "usb", URL: "dir:" + dir, Key: "of both"}
+	_, err := b.AddPlace(t.Context(), options)
+	b.must(err)
+	disk := noise(10, 2<<20)
+	one := b.snapshot("web", "first", disk)
+	_, err = b.bring(t.Context(), b.place("usb"), one, quiet)
+	b.must(err)
+	b.must(os.Rename(dir, dir+"-monday"))
+	b.must(os.Mkdir(dir, 0o700))
+	if _, err := b.in(t.Context(), b.place("usb")); !errors.Is(err, repository.ErrAway) {
+		t.Errorf("no disk is there: %v", err)
+	}
+	if added, err := b.AddPlace(t.Context(), options); err != nil || !added.New {
+		t.Errorf("the second disk: %+v, %v", added, err)
+	}
+	_, err = b.bring(t.Context(), b.place("usb"), one, quiet)
+	b.must(err)
+	b.has("usb", one, disk)
+	b.must(os.Rename(dir, dir+"-friday"))
+	b.must(os.Rename(dir+"-monday", dir))
+	later := b.snapshot("web", "later", disk)
+	_, err = b.bring(t.Context(), b.place("usb"), later, quiet)
+	b.must(err)
+	fresh := newBench(t)
+	_, err = fresh.AddPlace(t.Context(), options)
+	b.must(err)
+	fresh.has("usb", one, disk)
+	fresh.has("usb", later, disk)
+}
+
+// TestAgentEndsAtOnce although a place does not answer: guests would freeze.
+func TestAgentEndsAtOnce(t *testing.T) {
+	var jobs sync.WaitGroup
+	answer := make(chan struct{})
+	jobs.Go(func() { <-answer })
+	began := time.Now()
+	leave(&jobs)
+	if took := time.Since(began); took < leaveBound || took > time.Second+leaveBound {
+		t.Errorf("waited for %v", took)
+	}
+	close(answer)
+	leave(&jobs)
+}
+
+// TestSnapshotsForBackups that are of no use any more are removed; the newest makes the next one
+// small.
+func TestSnapshotsForBackups(t *testing.T) {
+	b := newBench(t)
+	for _, name := range []string{"nas", "usb"} {
+		_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + t.TempDir()})
+		b.must(err)
+	}
+	b.snapshot("web", notForBackup, noise(7, 1<<20))
+	waits := b.snapshot("web", "backup-1", noise(8, 1<<20))
+	b.must(b.owe(t.Context(), waits.VM, "usb", waits))
+	for n := 2; n < 5; n++ {
+		_, err := b.bring(t.Context(), b.place("nas"), b.snapshot("web", fmt.Sprintf("backup-%d", n), noise(9, 1<<20)), quiet)
+		b.must(err)
+	}
+	shelf, err := b.Snapshots.Local.Shelf(t.Context())
+	b.must(err)
+	list, err := shelf.List(t.Context())
+	b.must(err)
+	var left []string
+	for _, one := range list {
+		left = append(left, one.Name)
+	}
+	if got := strings.Join(left, " "); got != notForBackup+" backup-1 backup-4" {
+		t.Errorf("left are %s", got)
+	}
+}

@@ -1,0 +1,21 @@
+package backup
+
+import (
+	"fmt"
+
+	"vmctl/node/records"
+)
+
+// bucketWarnings says what will keep a bucket from working later, or on the other node.
+func (b *Backups) bucketWarnings(p records.BackupPlace) (warnings []string) {
+	if p.SessionToken != "" {
+		warnings = append(warnings, fmt.Sprintf("backups to place %s fail when its session token expires: add the place again with a new token before then", p.Name))
+	}
+	if p.SessionToken+p.CA == "" || b.Commands.Exchange == nil {
+		return warnings
+	}
+	if said, heard := b.Commands.Exchange.Said(); heard != 0 && !said.Buckets {
+		warnings = append(warnings, fmt.Sprintf("the other node's vmctl knows neither session tokens nor private CAs: until it is upgraded, the guests that it runs cannot be backed up to place %s", p.Name))
+	}
+	return warnings
+}

@@ -1,0 +1,97 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/snapshot/repository"
+)
+
+// CheckPlace implements api.BackupKeeper. What is damaged is taken from this host's snapshots,
+// if they have it.
+func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheckOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
+	place, err := b.Book.place(name)
+	if err != nil {
+		return work, err
+	}
+	what := "check place " + place.Name
+	work.Place, work.Phase = place.Name, api.SnapshotVerifying
+	tell(work)
+	r, err := b.opens().get(ctx, place)
+	if err != nil {
+		return work, explain(what, err)
+	}
+	var others []*repository.Repository
+	if here, err := repository.Open(ctx, b.Snapshots.Local.Place(), repository.Options{}); err == nil {
+		others = append(others, here)
+	}
+	found, err := r.Check(ctx, o.ReadData, others...)
+	if err != nil {
+		return work, explain(what, err)
+	}
+	work.Check = &api.BackupCheck{Backups: found.Snapshots, ReadBytes: found.Bytes, Damaged: found.Damaged, Healed: found.Healed, Broken: []string{}, ReadOnly: found.ReadOnly}
+	list, lost, err := readable(ctx, b, place)
+	if err != nil {
+		return work, explain(what, err)
+	}
+	for _, key := range lost {
+		work.Check.Broken = append(work.Check.Broken, "the record of a backup cannot be read: "+removal(key)+" removes it")
+	}
+	if o.AcceptLoss {
+		if work.Check.Accepted, err = b.acceptLoss(ctx, place, list); err != nil {
+			return work, explain(what, err)
+		}
+	}
+	if err := b.checkComplete(ctx, place, list, work.Check); err != nil {
+		return work, explain(what, err)
+	}
+	var damaged []string
+	for _, broken := range found.Broken {
+		if slices.ContainsFunc(lost, func(key string) bool { return strings.Contains(broken, key) }) {
+			continue
+		}
+		key, part, _ := strings.Cut(broken, " ")
+		if i := slices.IndexFunc(list, func(t there) bool { return t.Key == key }); i >= 0 {
+			damaged = append(damaged, list[i].ID)
+			broken = fmt.Sprintf("backup %s of %s: %s", list[i].ID, list[i].Spec.Name, part)
+		}
+		work.Check.Broken = append(work.Check.Broken, oneLine(fmt.Errorf("%s", broken)))
+	}
+	if err := b.Book.checked(place.Name, list, damaged); err != nil {
+		return work, err
+	}
+	if len(work.Check.Broken) > 0 {
+		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("place %s has damaged backups: %s", place.Name, strings.Join(work.Check.Broken, "; ")))
+	}
+	work.Phase, work.Progress = api.SnapshotDone, 1
+	return work, nil
+}
+
+// checkComplete adds the records and packs that a place lacks to the result of its check.
+func (b *Backups) checkComplete(ctx context.Context, place records.BackupPlace, list []there, check *api.BackupCheck) error {
+	f, err := b.audit(ctx, place, len(check.Broken) > 0, !check.ReadOnly)
+	if err != nil {
+		return err
+	}
+	// Most repositories that an older vmctl has pruned have a residue. This cluster knows whether it has removed
+	// any of its own backups, but not what others have done.
+	if f.Residue && len(f.Missing)+len(f.Incomplete) == 0 && len(own(list)) < len(list) {
+		check.Warnings = append(check.Warnings, losses(f)[0]+". The place is not pruned meanwhile. "+acceptHint(place.Name))
+		return nil
+	}
+	if check.Incomplete = !f.Clean(); check.Incomplete {
+		check.Broken = append(check.Broken, losses(f)...)
+		return nil
+	}
+	absent, err := b.newestAbsent(ctx, place)
+	for _, r := range absent {
+		check.Warnings = append(check.Warnings, absentText(b.Commands.Guests.NameOf(ha.GuestID(r.VM)), r))
+	}
+	return err
+}

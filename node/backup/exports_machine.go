@@ -1,0 +1,242 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/vm"
+	"vmctl/vm/convert"
+)
+
+// remote is a running machine over ssh.
+type remote struct {
+	*convert.Client
+	end func() error
+}
+
+var (
+	hostForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.:_-]*$`)
+	userForm = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`)
+	pathForm = regexp.MustCompile(`^/[A-Za-z0-9/._-]+$`)
+)
+
+// sshTo is the command line to a machine, but for what it does there.
+func sshTo(target string) ([]string, error) {
+	u, err := url.Parse(target)
+	if err != nil || u.Scheme != "ssh" || u.Path != "" || u.RawQuery != "" || !hostForm.MatchString(u.Hostname()) {
+		return nil, api.Errorf(api.Usage, "%q is not of the form ssh://root@HOST[:PORT]", target)
+	}
+	args := []string{"-T", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=10", "-o", "ServerAliveCountMax=6"}
+	if u.Port() != "" {
+		args = append(args, "-p", u.Port())
+	}
+	if user := u.User.Username(); user != "" {
+		if _, secret := u.User.Password(); secret || !userForm.MatchString(user) {
+			return nil, api.Errorf(api.Usage, "%s: give a user without a password; root of this host needs a key there", u.Redacted())
+		}
+		args = append(args, "-l", user)
+	}
+	return append(args, "--", u.Hostname()), nil
+}
+
+// bring writes this program to the machine, and says where.
+const bring = `[ "$(uname -sm)" = "Linux x86_64" ] || { echo "it is no Linux on x86-64, but $(uname -sm)" >&2; exit 9; }
+umask 077; f=$(mktemp) && cat >"$f" && chmod 700 "$f" && echo "$f"`
+
+// reach logs in to a machine, and has this program answer there.
+func reach(ctx context.Context, target string) (r remote, err error) {
+	args, err := sshTo(target)
+	if err != nil {
+		return r, err
+	}
+	refused := func(err error, said string) error {
+		said = strings.TrimSpace(said)
+		if lines := strings.Split(said, "\n"); len(lines) > 3 {
+			said = strings.Join(lines[len(lines)-3:], "; ")
+		}
+		return api.Errorf(api.Unreachable, "import %s: %s", target, firstOf(said, err.Error())).
+			WithHint("As root of this host, `ssh %s true` has to work without a question.", strings.TrimPrefix(target, "ssh://"))
+	}
+	program, err := os.Open("/proc/self/exe")
+	if err != nil {
+		return r, err
+	}
+	defer program.Close()
+	var said, place bytes.Buffer
+	upload := exec.CommandContext(ctx, "ssh", append(slices.Clone(args), bring)...)
+	upload.Stdin, upload.Stdout, upload.Stderr = program, &place, &said
+	if err := upload.Run(); err != nil {
+		return r, refused(err, said.String())
+	}
+	path := strings.TrimSpace(place.String())
+	if !pathForm.MatchString(path) {
+		if last := path[strings.LastIndex(path, "\n")+1:]; pathForm.MatchString(last) && strings.Contains(last, "/tmp.") {
+			_ = exec.CommandContext(ctx, "ssh", append(slices.Clone(args), "rm -f "+last)...).Run() // the refusal matters more
+		}
+		return r, refused(errors.New("it answers with something else than was asked for: does its shell greet?"), "")
+	}
+	said.Reset()
+	serving := exec.CommandContext(ctx, "ssh", append(args, path+" sender; rm -f "+path)...)
+	serving.Stderr = &said
+	in, err := serving.StdinPipe()
+	if err != nil {
+		return r, err
+	}
+	out, err := serving.StdoutPipe()
+	if err != nil {
+		return r, err
+	}
+	if err := serving.Start(); err != nil {
+		return r, err
+	}
+	return remote{convert.NewClient(out, in), func() error {
+		_ = in.Close() // it ends by that
+		if err := serving.Wait(); err != nil && ctx.Err() == nil {
+			return refused(err, said.String())
+		}
+		return nil
+	}}, nil
+}
+
+func firstOf(one, other string) string {
+	if one != "" {
+		return one
+	}
+	return other
+}
+
+// importMachine copies a running machine: its disks, and then what has changed, while its file
+// systems stand still.
+func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, tell func(api.ExportWork)) (work api.ExportWork, err error) {
+	if o.Start {
+		return work, api.Errorf(api.Usage, "import %s: the machine runs: switch it off before the guest is started", o.Path)
+	}
+	r, err := reach(ctx, o.Path)
+	if err != nil {
+		return work, err
+	}
+	defer func() { err = errors.Join(err, r.end()) }()
+	m, err := r.Describe()
+	if err != nil {
+		return work, err
+	}
+	c := &coming{Exports: e, options: o, tell: tell, backup: map[string]int64{}}
+	c.guest = convert.Guest{Kind: "a running machine", Name: m.Name, System: m.System, CPUs: m.CPUs, Memory: m.Memory >> 20 << 20, Firmware: convert.BIOS}
+	if m.UEFI {
+		c.guest.Firmware = convert.UEFI
+	}
+	for _, n := range m.NICs {
+		c.guest.NICs = append(c.guest.NICs, convert.NIC{MAC: n.MAC, Network: n.Name})
+	}
+	disks, err := chosen(m, o)
+	if err != nil {
+		return work, err
+	}
+	for _, d := range disks {
+		c.guest.Disks = append(c.guest.Disks, convert.Disk{File: d.Path, Size: d.Size, Bus: "virtio", Slot: d.Path})
+		c.backup["drive-"+d.Path] = d.Size
+	}
+	if err := c.list(ctx); err != nil {
+		return c.work, c.refused(ctx, err)
+	}
+	for i := range c.work.Foreign.Disks {
+		c.work.Foreign.Disks[i].Format = "running"
+	}
+	for _, line := range m.ByPath {
+		c.note("/etc/fstab there says %q, and disks have other names here: name it by its UUID, which `blkid` says", line)
+	}
+	if c.work.Phase = api.MigrationChecked; o.DryRun {
+		return c.work, nil
+	}
+	c.data = 0 // what its disks really have shows while they are copied
+	c.work.Phase = api.ExportReading
+	tell(c.work)
+	return c.make(ctx, func(ctx context.Context, l vm.Layout) error { return c.passes(ctx, r, disks, l) })
+}
+
+// chosen are the disks that are copied.
+func chosen(m convert.Machine, o api.ImportOptions) (disks []convert.PhysicalDisk, err error) {
+	var all []string
+	for _, d := range m.Disks {
+		if slices.Contains(o.Devices, d.Path) || len(o.Devices) == 0 && d.Main {
+			if disks = append(disks, d); d.Sector > 512 {
+				return nil, api.Errorf(api.Conflict, "import %s: %s has sectors of %d bytes, and a guest's have 512: it would find nothing on it", o.Path, d.Path, d.Sector).
+					WithHint("Name the others with --disk, and copy the files of that one.")
+			}
+		}
+		all = append(all, d.Path)
+	}
+	if len(disks) == 0 || len(o.Devices) > 0 && len(disks) != len(o.Devices) {
+		return nil, api.Errorf(api.NotFound, "import %s: it has not all of the disks that are to be copied; it has %s", o.Path, strings.Join(all, ", ")).
+			WithHint("Name them: --disk %s.", append(all, "/dev/sda")[0])
+	}
+	return disks, nil
+}
+
+func (c *coming) passes(ctx context.Context, r remote, disks []convert.PhysicalDisk, l vm.Layout) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer guardRoom(ctx, c.Commands.StateDir, cancel)()
+	var copies []*convert.Copy
+	var files []*os.File
+	defer func() {
+		for _, file := range files {
+			file.Close()
+		}
+	}()
+	for i, d := range disks {
+		path := l.Disk(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
+		file, err := os.OpenFile(path, os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		files, copies = append(files, file), append(copies, convert.NewCopy(d, file))
+	}
+	all := func(phase string) (took time.Duration, err error) {
+		began, said, before := time.Now(), newPace(c.tell, c.work, phase), int64(0)
+		for i, one := range copies {
+			if _, err := r.Pass(one, func(at, _ int64) { said.bytes(before + at) }); err != nil {
+				return 0, exportsBecause(ctx, fmt.Errorf("copy %s: %w", disks[i].Path, err))
+			}
+			if ctx.Err() != nil {
+				return 0, context.Cause(ctx)
+			}
+			before += disks[i].Size
+		}
+		return time.Since(began), nil
+	}
+	for _, phase := range []string{api.ExportReading, api.ExportComparing} {
+		took, err := all(phase)
+		if err != nil {
+			return err
+		}
+		c.work.RemainingSeconds = took.Seconds()
+	}
+	c.work.Phase = api.ExportFrozen // and about how long that lasts
+	c.tell(c.work)
+	for _, d := range disks {
+		if err := r.Freeze(d.Path); err != nil {
+			return errors.Join(err, r.Thaw())
+		}
+	}
+	c.work.At = &api.Time{Time: time.Now()}
+	took, err := all(api.ExportFrozen)
+	if err = errors.Join(err, r.Thaw()); err != nil {
+		return err
+	}
+	c.work.Warnings = append(c.work.Warnings, fmt.Sprintf("the machine's file systems stood still for %v; what it has written since is not in the guest", took.Round(time.Millisecond)))
+	for _, file := range files {
+		err = errors.Join(err, file.Sync())
+	}
+	return err
+}

@@ -1,0 +1,24 @@
+//go:build long
+
+package backup
+
+import (
+	"testing"
+
+	"vmctl/node/api"
+)
+
+// TestKeyOfAPerson opens places with a key that was typed, and with one that has got a blank.
+func TestKeyOfAPerson(t *testing.T) {
+	for _, keys := range [][2]string{{"ABCDE-FGHIJ-KLMNO-PQRST-UVWXY-Z", "abcde fghij klmno pqrst uvwxy z"}, {"our own", "our own \r\n"}} {
+		url := "dir:" + t.TempDir()
+		for _, key := range keys {
+			b := newBench(t)
+			if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: url, Key: key}); err != nil {
+				t.Errorf("%q: %v", key, err)
+			} else if kept := b.place("nas").Key; kept != keys[0] {
+				t.Errorf("%q is kept as %q", key, kept)
+			}
+		}
+	}
+}

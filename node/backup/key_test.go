@@ -1,0 +1,26 @@
+package backup
+
+import (
+	"strings"
+	"testing"
+
+	"vmctl/snapshot/repository"
+)
+
+// TestTypedKey reads a key as people have it when both hosts are lost.
+func TestTypedKey(t *testing.T) {
+	key := repository.NewKey()
+	for _, kept := range []string{
+		key + " \n", "\ufeff" + key + "\r\n", "   key: " + key + "\n", strings.ToLower(strings.ReplaceAll(key, "-", " ")),
+		strings.Join(strings.Split(key, ""), "\x00"), strings.ReplaceAll(strings.ReplaceAll(key, "O", "0"), "B", "8"),
+	} {
+		if read := typedKey(kept); read != key {
+			t.Errorf("%q is read as %q", kept, read)
+		}
+	}
+	for _, other := range []string{"", "the key", key[:len(key)-2], key + "A"} {
+		if read := typedKey(other); read != "" {
+			t.Errorf("%q is read as %q", other, read)
+		}
+	}
+}

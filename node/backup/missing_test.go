@@ -1,0 +1,47 @@
+package backup
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+)
+
+// TestPruneWithoutRecords keeps the blocks of a place whose directory of records is missing.
+func TestPruneWithoutRecords(t *testing.T) {
+	b := newBench(t)
+	dir, disk := filepath.Join(b.directory("nas"), "snapshots"), noise(1, 1<<17)
+	one := b.snapshot("web", "first", disk)
+	b.backup("nas", one)
+	b.must(os.Rename(dir, dir+".moved"))
+	if _, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, unheard); code(err) != api.Unsafe {
+		t.Fatalf("prune: %v", err)
+	}
+	b.must(os.Rename(dir+".moved", dir))
+	b.has("nas", one, disk)
+}
+
+// TestRecordsThatVanished are told, and their blocks stay until somebody gives them up.
+func TestRecordsThatVanished(t *testing.T) {
+	b := newBench(t)
+	dir, disk := filepath.Join(b.directory("nas"), "snapshots"), noise(1, 1<<17)
+	one := b.snapshot("web", "first", disk)
+	b.backup("nas", one)
+	b.must(os.Rename(dir, dir+".moved"))
+	b.must(os.Mkdir(dir, 0o700))
+	if _, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, unheard); code(err) != api.Unsafe || !strings.Contains(err.Error(), one.ID) {
+		t.Fatalf("prune: %v", err)
+	}
+	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{}, unheard)
+	if b.must(err); len(work.Check.Broken) != 1 || !strings.Contains(work.Check.Broken[0], "is missing") {
+		t.Errorf("check: %+v", work.Check)
+	}
+	_, err = b.RemoveBackup(t.Context(), "web", one.ID, api.BackupRemoveOptions{})
+	b.must(err)
+	work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, unheard)
+	if b.must(err); work.Pruned.FreedBytes < int64(len(disk)) {
+		t.Errorf("%d bytes were left to free", work.Pruned.FreedBytes)
+	}
+}

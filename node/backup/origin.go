@@ -1,0 +1,242 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/snapshot"
+)
+
+// origin is the cluster that wrote a backup, or the node if it was in no cluster.
+type origin struct {
+	ID   string `json:"id"`
+	Name string `json:"name"`
+}
+
+// unknownOrigin stands for all foreign backups of versions that recorded no origin.
+var unknownOrigin = origin{ID: "unknown", Name: "unknown"}
+
+// allOrigins selects every origin.
+const allOrigins = "all"
+
+func (o origin) String() string {
+	if o == unknownOrigin {
+		return o.Name
+	}
+	return fmt.Sprintf("%s (%s)", o.Name, o.ID[:min(8, len(o.ID))])
+}
+
+// matches reports whether a user's word is the origin's name, or at least 8 characters of its ID.
+func (o origin) matches(word string) bool {
+	return word == o.Name || len(word) >= 8 && strings.HasPrefix(strings.ToLower(o.ID), strings.ToLower(word))
+}
+
+// provenance is stored with each backup. Fields are added, never renamed.
+type provenance struct {
+	Origin origin `json:"origin"`
+	// Formerly are the IDs under which the origin's nodes wrote backups before they formed a cluster.
+	Formerly []string `json:"formerly,omitempty"`
+	// Nodes are the names by which the origin recognises its backups of this guest that have no origin.
+	Nodes []string `json:"nodes,omitempty"`
+	// Plan is the guest's schedule in this place, and OtherPlaces are those where it had one too.
+	Plan        *api.BackupPlan `json:"plan,omitempty"`
+	OtherPlaces []string        `json:"other_places,omitempty"`
+}
+
+// provenanceOf returns the zero value for a backup that has none.
+func provenanceOf(one snapshot.Snapshot) (p provenance) {
+	if json.Unmarshal([]byte(one.Provenance), &p) != nil {
+		return provenance{}
+	}
+	return p
+}
+
+// site is what this cluster recognises its own backups by.
+type site struct {
+	origin
+	clustered bool
+	nodes     []string        // this node first
+	marks     map[string]bool // see records.BackupOriginKey and records.BackupRestoredKey
+}
+
+func (b *Backups) site(ctx context.Context) (s site, err error) {
+	s.nodes = []string{b.Commands.Node}
+	if s.marks, err = b.Book.marks(records.BackupMarks); err != nil {
+		return s, err
+	}
+	if members := b.Commands.Members; members != nil {
+		if id := members.Identity(); id != nil {
+			if peer, paired := members.Peer(); paired {
+				s.nodes = append(s.nodes, peer.Name)
+			}
+			s.origin, s.clustered = origin{id.Cluster, id.ClusterName}, true
+			return s, nil
+		}
+	}
+	s.Name = b.Commands.Node
+	s.ID, err = b.Snapshots.Local.Writer(ctx)
+	return s, err
+}
+
+// nodesFor returns the node names that mark a guest's backups without an origin as this cluster's. Two
+// sites may use the same names, so the own name proves nothing for a guest that came from another site.
+func (s site) nodesFor(vm string) []string {
+	if s.marks[records.BackupRestoredKey(vm, true)] {
+		return s.nodes[1:]
+	}
+	return s.nodes
+}
+
+// owns reports whether this cluster wrote a backup. known are the cluster's rows about the guest, and
+// created is when the guest was created here, zero if it is not here.
+func (s site) owns(t there, known []records.BackupGuest, created time.Time) bool {
+	if id := t.provenance.Origin.ID; id != "" {
+		return id == s.ID || s.marks[records.BackupOriginKey(id)]
+	}
+	if slices.ContainsFunc(known, func(r records.BackupGuest) bool { return r.LastID == t.ID }) {
+		return true
+	}
+	if !slices.Contains(s.nodesFor(t.VM), t.Node) {
+		return false
+	}
+	if created.IsZero() {
+		return slices.ContainsFunc(known, func(r records.BackupGuest) bool { return r.LastID != "" })
+	}
+	return !t.Time.Before(created) || s.marks[records.BackupRestoredKey(t.VM, false)]
+}
+
+// attribute sets the origin of each backup in a list. Backups that a site wrote under an earlier identity
+// get its present one.
+func (b *Backups) attribute(ctx context.Context, list []there) error {
+	s, err := b.site(ctx)
+	if err != nil {
+		return err
+	}
+	rows, err := b.Book.guests("")
+	if err != nil {
+		return err
+	}
+	known := map[string][]records.BackupGuest{}
+	for _, r := range rows {
+		known[r.VM] = append(known[r.VM], r)
+	}
+	successors, byNode := map[string]origin{}, map[[2]string]origin{}
+	for i := range list {
+		t := &list[i]
+		t.provenance = provenanceOf(t.Snapshot)
+		var created time.Time
+		if g := b.Commands.Guests.Get(t.VM); g != nil {
+			created = g.Now().Record.Created
+		}
+		if t.foreign = !s.owns(*t, known[t.VM], created); !t.foreign {
+			continue
+		}
+		for _, id := range t.provenance.Formerly {
+			successors[id] = t.provenance.Origin
+		}
+		for _, node := range t.provenance.Nodes {
+			byNode[[2]string{t.VM, node}] = t.provenance.Origin
+		}
+	}
+	for i := range list {
+		t := &list[i]
+		if t.origin = s.origin; t.foreign {
+			written := cmp.Or(t.provenance.Origin, byNode[[2]string{t.VM, t.Node}], unknownOrigin)
+			t.origin = cmp.Or(successors[written.ID], written)
+		}
+	}
+	return nil
+}
+
+// newProvenance returns what is stored with a backup of a guest that is written to a place now.
+func (b *Backups) newProvenance(ctx context.Context, vm, place string) (provenance, error) {
+	s, err := b.site(ctx)
+	if err != nil {
+		return provenance{}, err
+	}
+	p := provenance{Origin: s.origin, Nodes: s.nodesFor(vm)}
+	if key := records.BackupOriginKey(s.ID); !s.clustered && !s.marks[key] { // for the cluster that it may join
+		if err := b.Book.mark(key); err != nil {
+			return p, err
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(s.marks)) {
+		if id, ok := strings.CutPrefix(key, records.BackupOriginKey("")); ok && s.clustered {
+			p.Formerly = append(p.Formerly, id)
+		}
+	}
+	plans, err := b.schedules(vm)
+	for _, plan := range plans {
+		if plan.Place == place {
+			p.Plan = &api.BackupPlan{Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce}
+		} else {
+			p.OtherPlaces = append(p.OtherPlaces, plan.Place)
+		}
+	}
+	return p, err
+}
+
+// originsOf returns the origins in a list, each once.
+func originsOf(list []there) (origins []origin) {
+	for _, t := range list {
+		if !slices.Contains(origins, t.origin) {
+			origins = append(origins, t.origin)
+		}
+	}
+	return origins
+}
+
+func originsText(origins []origin) string {
+	var names []string
+	for _, o := range origins {
+		names = append(names, o.String())
+	}
+	return strings.Join(names, ", ")
+}
+
+// fromOrigin returns the backups of the one origin that a user has named.
+func fromOrigin(list []there, word string) ([]there, error) {
+	named := slices.DeleteFunc(slices.Clone(list), func(t there) bool { return !t.origin.matches(word) })
+	switch origins := originsOf(named); {
+	case len(origins) > 1:
+		return nil, api.Errorf(api.Conflict, "several origins are named %q: %s", word, originsText(origins)).WithHint("Give the ID in parentheses to --origin.")
+	case len(origins) == 0:
+		return nil, api.Errorf(api.NotFound, "there are no such backups with origin %q", word).WithHint("`vmctl backup ls` shows the origin of each backup.")
+	}
+	return named, nil
+}
+
+// own returns the backups of this cluster.
+func own(list []there) []there {
+	return slices.DeleteFunc(slices.Clone(list), func(t there) bool { return t.foreign })
+}
+
+// preferred returns the backups of a guest that a restore takes the newest of, if its user has named no
+// backup and no origin: this cluster's, or else those of the only origin.
+func (b *Backups) preferred(list []there, name string) ([]there, error) {
+	if mine := own(list); len(mine) > 0 {
+		return mine, nil
+	}
+	const hint = "Choose with --origin or --id. `vmctl backup ls` shows the origin of each backup."
+	origins := originsOf(list)
+	if len(origins) > 1 {
+		return nil, api.Errorf(api.Conflict, "there are backups of %s from several origins, and none from this cluster: %s", name, originsText(origins)).WithHint(hint)
+	}
+	rows, err := b.Book.guests(list[0].VM)
+	rows = slices.DeleteFunc(rows, func(r records.BackupGuest) bool { return r.LastID == "" })
+	found := func(r records.BackupGuest) bool { // as after the node has left its cluster
+		return slices.ContainsFunc(list, func(t there) bool { return t.ID == r.LastID })
+	}
+	if len(rows) > 0 && !slices.ContainsFunc(rows, found) {
+		return nil, api.Errorf(api.Conflict, "this cluster's backups of %s in place %s were not found, only those from origin %s", name, rows[0].Place, origins[0]).WithHint(hint)
+	}
+	return list, err
+}

@@ -1,0 +1,98 @@
+package backup
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/snapshot/schedule"
+)
+
+// TestRemoveBackup takes out the one that is named, and not the last that works.
+func TestRemoveBackup(t *testing.T) {
+	b := newBench(t)
+	for _, name := range []string{"nas", "usb"} {
+		_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + t.TempDir()})
+		b.must(err)
+	}
+	disks := [][]byte{noise(1, 1<<20), noise(2, 1<<20), noise(3, 1<<20)}
+	for i, name := range []string{"first", "second", "third"} {
+		one := b.snapshot("web", name, disks[i])
+		_, err := b.bring(t.Context(), b.place("nas"), one, quiet)
+		b.must(err)
+		if name == "third" {
+			_, err := b.bring(t.Context(), b.place("usb"), one, quiet)
+			b.must(err)
+		}
+	}
+	for _, bad := range []struct {
+		vm, id, place string
+		code          api.Code
+		says          string
+	}{
+		{"web", "", "", api.Usage, "missing"}, {"web", "WEBFOURTH", "", api.NotFound, "no such backup"}, {"db", "WEBFIRST", "", api.NotFound, "no such backup"},
+		{"web", "WEB", "", api.Conflict, "several backups"}, {"web", "WEBTHIRD", "", api.Usage, "in usb"},
+	} {
+		if _, err := b.RemoveBackup(t.Context(), bad.vm, bad.id, api.BackupRemoveOptions{Place: bad.place}); code(err) != bad.code || !strings.Contains(err.Error(), bad.says) {
+			t.Errorf("%+v: %v", bad, err)
+		}
+	}
+	remove := func(id, place string, force bool) error {
+		_, err := b.RemoveBackup(t.Context(), "web", id, api.BackupRemoveOptions{Place: place, Force: force})
+		return err
+	}
+	b.must(remove("WEBTHIRD", "nas", false))
+	if r, err := b.Book.guest("web-uuid", "nas"); err != nil || r.LastID != "WEBSECOND" {
+		t.Errorf("on record: %+v, %v", r, err)
+	}
+	b.must(remove("webfir", "", false))
+	b.must(b.Book.tried(records.BackupTrial{VM: "web-uuid", Place: "nas", ID: "WEBSECOND", Failed: "silent"}))
+	if err := remove("WEBTHIRD", "", false); code(err) != api.Unsafe || !strings.Contains(err.Error(), "last good one") {
+		t.Errorf("the last one that works: %v", err)
+	}
+	b.must(remove("WEBSECOND", "", false))
+	b.must(remove("WEBTHIRD", "", true))
+	if list, err := b.Backups.Backups(t.Context(), ""); err != nil || len(list.Backups) > 0 {
+		t.Errorf("left are %+v, %v", list, err)
+	}
+}
+
+// TestDamageIsRemembered by an agent that has started since: the damaged backup is not the one that stays.
+func TestDamageIsRemembered(t *testing.T) {
+	b := newBench(t)
+	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
+	b.must(err)
+	for i, name := range []string{"first", "second", "third"} {
+		_, err := b.bring(t.Context(), b.place("nas"), b.snapshot("web", name, noise(uint64(i), 1<<20)), quiet)
+		b.must(err)
+	}
+	b.must(b.Book.damaged("nas", []string{"WEBTHIRD"}))
+	next := &Backups{Commands: b.Commands, Snapshots: b.Snapshots, Book: &Book{DB: b.Book.DB, Soon: func() {}}, Alarms: b.Alarms}
+	done, err := next.judge(t.Context(), b.place("nas"), api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, DryRun: true})
+	if err != nil || len(done.Removed) != 1 || done.Removed[0].ID != "WEBFIRST" {
+		t.Errorf("removed would be %+v, %v", done.Removed, err)
+	}
+	b.must(b.Book.damaged("nas", nil))
+	if known, err := judged(next, "nas"); err != nil || len(known) != 1 {
+		t.Errorf("mended, and known is %+v, %v", known, err)
+	}
+}
+
+// TestOnePlaceADirectory: two names for one directory would count and keep each backup twice.
+func TestOnePlaceADirectory(t *testing.T) {
+	b, dir := newBench(t), t.TempDir()
+	link := filepath.Join(t.TempDir(), "link")
+	b.must(os.Symlink(dir, link))
+	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
+	b.must(err)
+	for _, url := range []string{"dir:" + dir, "dir:" + dir + "/", "dir:" + link} {
+		if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "usb", URL: url, Key: "key"}); code(err) != api.Conflict || !strings.Contains(err.Error(), "is place nas already") {
+			t.Errorf("%s: %v", url, err)
+		}
+	}
+	_, err = b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
+	b.must(err)
+}

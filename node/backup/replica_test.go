@@ -1,0 +1,26 @@
+package backup
+
+import (
+	"errors"
+	"log/slog"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/lease"
+	"vmctl/node/state"
+	"vmctl/vm"
+)
+
+// TestBackedUpByReplica: a guest that the other node could continue is read there, also one
+// whose output would wait while it is copied here.
+func TestBackedUpByReplica(t *testing.T) {
+	b := newBench(t)
+	b.Commands.Core = lease.NewDecider(b.Commands.DB, slog.New(slog.DiscardHandler)) // it hears nobody
+	for level, apart := range map[string]bool{vm.ProtectRestart: true, vm.ProtectFT: false} {
+		g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web", Protection: vm.Protection{Level: level}})
+		g.Change(func(s *state.State) { s.Machine = &state.Machine{} })
+		if err := b.replicaFits(g, api.BackupOptions{}); errors.Is(err, errApart) != apart {
+			t.Errorf("%s: %v", level, err)
+		}
+	}
+}

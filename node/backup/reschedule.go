@@ -1,0 +1,78 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"vmctl/node/events"
+	"vmctl/node/records"
+)
+
+// schedules returns the plans that back a guest up by themselves, one for each place at most.
+func (b *Backups) schedules(vm string) (list []records.BackupPlan, err error) {
+	places, err := b.Book.places()
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range places {
+		plans, err := b.Book.plans(p.Name)
+		if err != nil {
+			return nil, err
+		}
+		if plan := planOf(plans, vm); plan != nil && plan.Schedule != "" {
+			list = append(list, *plan)
+		}
+	}
+	return list, nil
+}
+
+// reschedule gives a guest that a restore has created the schedule that is stored with its backup, and
+// returns what the user has to know about the guest's future backups. A clone gets no schedule.
+func (b *Backups) reschedule(ctx context.Context, from there, uuid, name string, clone bool) (warnings []string, err error) {
+	if clone && !from.foreign {
+		return nil, nil
+	}
+	foreign := from.foreign || uuid != from.VM
+	if err := b.Book.mark(records.BackupRestoredKey(uuid, foreign)); err != nil || !foreign { // its plans are still on record
+		return nil, err
+	}
+	if plans, err := b.schedules(uuid); err != nil || len(plans) > 0 {
+		return nil, err
+	}
+	place, why := from.place.Name, "its backup has no schedule"
+	switch plan := from.provenance.Plan; {
+	case clone:
+		why = "it is a new guest"
+	case plan == nil:
+	case isReadOnly(from.place):
+		why = "place " + place + " is read-only"
+	default:
+		restored := *plan
+		restored.VM, restored.Off = uuid, false
+		if _, err := b.PlanBackups(ctx, place, restored); err != nil {
+			why = oneLine(err)
+			break
+		}
+		text := fmt.Sprintf("%s has its backup schedule back: %s, to place %s", name, plan.Schedule, place)
+		b.Commands.Journal.Record(events.Info, "backup-rescheduled", name, text)
+		warnings = []string{fmt.Sprintf("%s. `vmctl backup run %s --to %s --schedule off` ends it", text, name, place)}
+		if others := from.provenance.OtherPlaces; len(others) > 0 {
+			warnings = append(warnings, fmt.Sprintf("%s is not backed up to %s any more: add each place, and set its schedule", name, strings.Join(others, ", ")))
+		}
+		return warnings, nil
+	}
+	text := fmt.Sprintf("%s has no backups any more, because %s: set a schedule with `vmctl backup run %s --schedule daily`", name, why, name)
+	b.Commands.Journal.Record(events.Warning, "backup-unscheduled", name, text)
+	return []string{text}, nil
+}
+
+// restoredHere reports whether a guest came from another cluster's backup, and whether it has a schedule.
+func (b *Backups) restoredHere(vm string) (restored, scheduled bool) {
+	key := records.BackupRestoredKey(vm, true)
+	if marks, err := b.Book.marks(key); err != nil || !marks[key] {
+		return false, false
+	}
+	plans, err := b.schedules(vm)
+	return true, err == nil && len(plans) > 0
+}

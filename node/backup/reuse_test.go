@@ -1,0 +1,36 @@
+package backup
+
+import (
+	"testing"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/snapshot"
+)
+
+// TestSnapshotOfAnotherPlace is used only if it is what the plan asks for.
+func TestSnapshotOfAnotherPlace(t *testing.T) {
+	for _, test := range []struct {
+		state                  string
+		memory, noMemory, used bool
+	}{
+		{"running", true, false, true}, {"running", false, true, true}, {"stopped", false, false, true},
+		{"running", false, false, false}, {"running", true, true, false},
+	} {
+		b := newBench(t)
+		g := b.guest("web")
+		g.Protect.Moves.Begin() // no new one can be taken
+		b.snapshot("web", "backup-1", noise(1, 100), func(r *snapshot.Record) { r.RunState, r.Memory = test.state, test.memory })
+		if err := b.begin(t.Context(), "nas", records.BackupPlan{NoMemory: test.noMemory}, g, time.Time{}); (err == nil) != test.used {
+			t.Errorf("%+v: %v", test, err)
+		}
+	}
+}
+
+// TestFrozenIfAskedFor: a snapshot that was frozen serves any plan, another only those that do not ask for it.
+func TestFrozenIfAskedFor(t *testing.T) {
+	plain, frozen, asks := snapshot.Record{Memory: true}, snapshot.Record{Memory: true, Quiesced: true}, records.BackupPlan{Quiesce: true}
+	if serves(plain, asks) || !serves(frozen, asks) || !serves(frozen, records.BackupPlan{}) {
+		t.Error("a plan gets what it has not asked for, or a second snapshot for nothing")
+	}
+}

@@ -1,0 +1,88 @@
+package backup
+
+import (
+	"encoding/json"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/events/eventstest"
+	"vmctl/node/guest"
+	"vmctl/node/service"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+	"vmctl/vm"
+)
+
+const damagedKey = "7e69a2e04f052b3282edf7eec624c546"
+
+// withDamage is a node with a damaged record, and the snapshot "good" of web.
+func withDamage(t *testing.T) (s *Snapshots, goodKey string) {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir := t.TempDir()
+	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
+	t.Cleanup(func() { _ = db.Close() })
+	s = &Snapshots{
+		Commands: service.Beside{Commands: &service.Commands{Node: "a", DB: db, Guests: &guest.All{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewDesk(t, db).Journal}},
+		Local:    snapshot.NewLocal(filepath.Join(dir, "snapshots")), Peer: &Peer{Name: func() string { return "" }},
+	}
+	_, err := s.Local.Shelf(t.Context())
+	must(err)
+	r, err := repository.Open(t.Context(), s.Local.Place(), repository.Options{})
+	must(err)
+	w, err := r.Begin(t.Context(), nil)
+	must(err)
+	record, err := json.Marshal(snapshot.Record{ID: "1", VM: "web", Name: "good", Spec: vm.Spec{Name: "web"}})
+	must(err)
+	good, err := w.Commit(t.Context(), repository.Description{Guest: "web", More: map[string]string{"record": string(record)}})
+	must(err)
+	must(os.WriteFile(filepath.Join(dir, "snapshots", "snapshots", damagedKey), []byte("junk"), 0o600))
+	return s, good.ID
+}
+
+// TestRemoveDamagedRecord: verify names it, rm takes that name and no good one's, and pruning goes on.
+func TestRemoveDamagedRecord(t *testing.T) {
+	s, good := withDamage(t)
+	if err := s.prune(t.Context()); len(snapshot.Unreadable(err)) != 1 {
+		t.Errorf("prune with it: %v", err)
+	}
+	work, err := s.VerifySnapshots(t.Context(), "web", "", func(api.SnapshotWork) {})
+	if err != nil || !strings.Contains(strings.Join(work.Warnings, ""), "rm damaged "+damagedKey) {
+		t.Errorf("verify: %q, %v", work.Warnings, err)
+	}
+	if s.RemoveSnapshot(t.Context(), "damaged", good) == nil {
+		t.Error("a good record was removed as a damaged one")
+	}
+	if err := s.RemoveSnapshot(t.Context(), "damaged", damagedKey); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.prune(t.Context()); err != nil || !s.unused.Load() {
+		t.Errorf("prune without it: %v, due %t", err, s.unused.Load())
+	}
+}
+
+// TestShareBesideDamagedRecord: one on the other node does not hold up the rest there.
+func TestShareBesideDamagedRecord(t *testing.T) {
+	s, _ := withDamage(t)
+	other, _ := withDamage(t)
+	shelf, err := other.Local.Shelf(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Peer = &Peer{Name: func() string { return "b" }, of: "b", shelf: shelf}
+	if err := s.RemoveSnapshot(t.Context(), "web", "good"); err != nil {
+		t.Fatal(err)
+	}
+	if left, _ := shelf.List(t.Context()); len(left) != 0 {
+		t.Errorf("the other node still has %s", left[0].Name)
+	}
+}

@@ -1,0 +1,43 @@
+package backup
+
+import (
+	"encoding/json"
+	"testing"
+	"time"
+
+	"vmctl/node/guest"
+	"vmctl/node/service"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+)
+
+// TestCrashAfterARestore does not lead to what the restore has undone.
+func TestCrashAfterARestore(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	s := &Snapshots{
+		Commands: service.Beside{Commands: &service.Commands{Node: "a", Guests: guest.NewAll(&guest.Host{})}},
+		Local:    snapshot.NewLocal(t.TempDir()), Peer: &Peer{Name: func() string { return "" }},
+	}
+	r, err := repository.Init(t.Context(), s.Local.Place(), repository.Options{})
+	must(err)
+	var before []string
+	for i, name := range []string{"good", "before-restore-of-mine", "before-restore-20261224-103015", "before-restore-20261224-103015-2"} {
+		w, err := r.Begin(t.Context(), nil)
+		must(err)
+		record, err := json.Marshal(snapshot.Record{ID: name, VM: "web", Name: name, Memory: true, Before: before})
+		must(err)
+		_, err = w.Commit(t.Context(), repository.Description{Time: time.Unix(int64(i), 0), More: map[string]string{"record": string(record)}})
+		must(err)
+		before = append([]string{name}, before...)
+	}
+	for want, from := range map[string][]string{"good": {"good"}, "before-restore-of-mine": nil} {
+		if id, err := s.newest(t.Context(), "web", from, time.Time{}); err != nil || id != want {
+			t.Errorf("a guest that comes from %v goes back to %s: %v", from, id, err)
+		}
+	}
+}

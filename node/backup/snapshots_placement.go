@@ -1,0 +1,163 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/snapshot"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// placement says where the disks of a restore go. A disk that the guest still has keeps its
+// directory and format. Outside the guest's directory it also keeps its file name: a staged
+// file is renamed over it when the guest has been stopped.
+type placement struct {
+	plan     records.Restore     // Spec, Disks, Staged and Old
+	raw      []records.MovedDisk // the files that the snapshot is written to
+	complete []vm.DiskFile       // what they become before the guest is stopped
+	retain   []string            // user's files whose old content has to stay
+	warnings []string
+}
+
+// place decides where the disks of a snapshot go.
+func place(g *guest.Guest, one snapshot.Snapshot) (p placement, err error) {
+	now := g.Spec()
+	p.plan.Spec = restored(now, one.Spec)
+	p.plan.Spec.Disks = slices.Clone(p.plan.Spec.Disks)
+	replaced := map[string]bool{}
+	for i, d := range one.Disks {
+		then := &p.plan.Spec.Disks[i]
+		at := slices.IndexFunc(now.Disks, func(o vm.Disk) bool { return o.Name == d.Name && (o.Path == then.Path || o.Path == "") })
+		final := vm.DiskFile{Path: g.Layout.Disk(vm.Disk{Name: d.Name}, true).Path, Format: vm.FormatRaw}
+		if at >= 0 {
+			final = g.Disk(now.Disks[at])
+		}
+		written := final
+		if filepath.Dir(final.Path) == g.Layout.Disks() {
+			final.Path = p.unusedPath(g.Layout.Disks(), d.Name, final.Format)
+			written = final
+		} else {
+			target := disk.Target(final.Path)
+			if err := disk.Replaceable(target); err != nil {
+				return p, err
+			}
+			written.Path, replaced[final.Path] = disk.UnusedPath(target+".restoring"), true
+			p.plan.Staged = append(p.plan.Staged, records.StagedDisk{From: written.Path, To: target})
+		}
+		switch {
+		case then.Path != "" && (at < 0 || now.Disks[at].Path == ""): // the user has taken that file back since
+			p.warnings = append(p.warnings, fmt.Sprintf("disk %s is restored to %s; %s is no longer a disk of the guest, and stays as it is", d.Name, final.Path, then.Path))
+			then.Path, then.Size, then.Format = "", vm.Size(d.Size), final.Format
+		case then.Path == final.Path:
+			then.Format = final.Format // the user may have converted the file since
+			if other := disk.Dependency(final.Path, final.Format); other != "" {
+				p.warnings = append(p.warnings, fmt.Sprintf("%s holds the whole disk, and does not depend on %q any more", final.Path, other))
+			}
+			if disk.HasSnapshots(final.Path, final.Format) {
+				p.retain = append(p.retain, disk.Target(final.Path))
+			}
+		}
+		raw := records.MovedDisk{Name: d.Name, Path: written.Path, Format: vm.FormatRaw}
+		if written.Format != vm.FormatRaw {
+			raw.Path = disk.UnusedPath(written.Path + ".raw")
+		}
+		p.raw, p.complete = append(p.raw, raw), append(p.complete, written)
+		p.plan.Disks = append(p.plan.Disks, records.MovedDisk{Name: d.Name, Path: final.Path, Format: final.Format})
+	}
+	for _, d := range now.Disks {
+		switch path := g.Disk(d).Path; {
+		case replaced[path]:
+		case path == d.Path:
+			p.warnings = append(p.warnings, fmt.Sprintf("%s stays, but is no longer a disk of the guest: the snapshot was taken without it", path))
+		default:
+			p.plan.Old = append(p.plan.Old, path)
+		}
+	}
+	return p, nil
+}
+
+// unusedPath is vm.NewDiskPath, but also avoids the paths that other disks are about to get.
+func (p placement) unusedPath(dir, name, format string) string {
+	for ; ; name += "-2" {
+		path := vm.NewDiskPath(dir, name, format)
+		if !slices.ContainsFunc(p.complete, func(f vm.DiskFile) bool { return f.Path == path }) {
+			return path
+		}
+	}
+}
+
+// paths lists the files that the restore creates.
+func (p placement) paths() (paths []string) {
+	for i, raw := range p.raw {
+		if paths = append(paths, raw.Path); raw.Path != p.complete[i].Path {
+			paths = append(paths, p.complete[i].Path)
+		}
+	}
+	return paths
+}
+
+// directories lists one directory for each file system that the restore writes to.
+func (p placement) directories() []string {
+	var dirs []string
+	for _, raw := range p.raw {
+		dirs = append(dirs, filepath.Dir(raw.Path))
+	}
+	return disk.PerFileSystem(dirs)
+}
+
+// needs returns how many bytes the restore writes at most to the file system of dir.
+func (p placement) needs(dir string, one snapshot.Snapshot) int64 {
+	var size int64
+	copies := int64(1)
+	for i, raw := range p.raw {
+		if disk.Same(dir, filepath.Dir(raw.Path)) {
+			size += one.Disks[i].Size
+			if p.complete[i].Format != vm.FormatRaw {
+				copies = 2
+			}
+		}
+	}
+	return copies * min(size, one.Bytes)
+}
+
+// finish converts the raw files to their formats, and prepares them to replace the present ones.
+func (p *placement) finish(ctx context.Context, tool disk.Tool) error {
+	for i, raw := range p.raw {
+		if to := p.complete[i]; to.Path != raw.Path {
+			request := disk.Request{Path: to.Path, Format: to.Format, Image: raw.Path, ImageFormat: vm.FormatRaw, Preallocate: p.plan.Spec.Disks[i].Preallocate}
+			if err := errors.Join(tool.Create(ctx, request), disk.Discard(raw.Path)); err != nil {
+				return err
+			}
+		}
+	}
+	for _, staged := range p.plan.Staged {
+		if err := disk.CopyAccess(staged.To, staged.From); err != nil {
+			return err
+		}
+	}
+	for _, path := range p.retain {
+		old := disk.UnusedPath(path + ".old")
+		if err := os.Link(path, old); err != nil {
+			return fmt.Errorf("keep the internal snapshots of %s: %w", path, err)
+		}
+		p.warnings = append(p.warnings, fmt.Sprintf("the internal snapshots of %s are in %s; delete that file when you do not need them", path, old))
+	}
+	return nil
+}
+
+// notInUserFiles warns that a guest which is made anew from a snapshot does not use its path= files.
+func notInUserFiles(spec vm.Spec) (warnings []string) {
+	for _, d := range spec.Disks {
+		if d.Path != "" {
+			warnings = append(warnings, fmt.Sprintf("disk %s is restored to the guest's own directory; %s is not touched, and the guest does not use it", d.Name, d.Path))
+		}
+	}
+	return warnings
+}

@@ -1,0 +1,38 @@
+package backup
+
+import (
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/vm"
+)
+
+// TestRestoredSpec: the hardware goes back, and what a guest is called and how it is looked
+// after does not.
+func TestRestoredSpec(t *testing.T) {
+	then := vm.Spec{Name: "old", UUID: "u", CPUs: 1, Memory: vm.GiB, Disks: []vm.Disk{{Name: "disk0"}}, Protection: vm.Protection{Level: vm.ProtectNone}}
+	now := vm.Spec{
+		Name: "new", UUID: "u", CPUs: 4, Memory: 2 * vm.GiB, Protection: vm.Protection{Level: vm.ProtectResume}, Restart: vm.Restart{Policy: vm.RestartAlways},
+		Isolation: vm.IsolationStop, Recovery: vm.Recovery{Home: "a"}, Autostart: true, Standby: new(bool),
+	}
+	got := restored(now, then)
+	if got.CPUs != 1 || got.Memory != vm.GiB || len(got.Disks) != 1 || got.UUID != "u" {
+		t.Errorf("the hardware is %+v", got)
+	}
+	if got.Name != "new" || got.Protection != now.Protection || got.Restart != now.Restart || got.Isolation != vm.IsolationStop || got.Recovery.Home != "a" || !got.Autostart || got.Standby == nil {
+		t.Errorf("how it is looked after has changed: %+v", got)
+	}
+}
+
+// TestNotStarted: a guest that was made, and lacks something of the host, is there all the same.
+func TestNotStarted(t *testing.T) {
+	lacks := api.Errorf(api.Unsafe, "start till: no such bridge: br0").WithHint("Make it.")
+	said := api.AsError(NotStarted("till", lacks))
+	if said.Code != api.Unsafe || !strings.Contains(said.Message, "till is here") || !strings.Contains(said.Message, "br0") || said.Hint != "Make it. When that is mended, start it: `vmctl vm start till`." {
+		t.Errorf("%+v", said)
+	}
+	if lacks.Hint != "Make it." {
+		t.Error("the error that it was made of has changed")
+	}
+}

@@ -1,0 +1,124 @@
+package backup
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"vmctl/node/api"
+	"vmctl/node/events/eventstest"
+	"vmctl/node/service"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+	"vmctl/vm"
+)
+
+// TestRoomAlarm comes while the next snapshots still have room, and ends with its cause.
+func TestRoomAlarm(t *testing.T) {
+	dir := t.TempDir()
+	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
+	t.Cleanup(func() { _ = db.Close() })
+	desk := eventstest.NewDesk(t, db)
+	s := &Snapshots{
+		Commands: service.Beside{Commands: &service.Commands{Node: "a", StateDir: dir, DB: db, Log: slog.New(slog.DiscardHandler), Journal: desk.Journal}},
+		Local:    snapshot.NewLocal(filepath.Join(dir, "snapshots")), Alarms: desk.Alarms,
+	}
+	const total = 40 << 20
+	left := int64(total)
+	real := roomFor
+	roomFor = func(string) (int64, int64, error) { return left, total, nil }
+	defer func() { roomFor = real }()
+	if _, err := s.Local.Shelf(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	r, err := repository.Open(t.Context(), s.Local.Place(), repository.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	raised := func() bool {
+		t.Helper()
+		if err := s.watchRoom(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		desk.Journal.Flush()
+		return slices.Contains(desk.Kinds(), snapshotsAlarmLow)
+	}
+	for n := 0; left >= 5<<20; n++ {
+		data := make([]byte, 5<<20)
+		_, _ = rand.Read(data)
+		w, err := r.Begin(t.Context(), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := w.Blob("memory", data); err != nil {
+			t.Fatal(err)
+		}
+		record, err := json.Marshal(snapshot.Record{ID: fmt.Sprint(n), VM: "web", Name: fmt.Sprint("n", n), Time: time.Now(), Spec: vm.Spec{Name: "web"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := w.Commit(t.Context(), repository.Description{Guest: "web", Time: time.Now(), More: map[string]string{"record": string(record)}}); err != nil {
+			t.Fatal(err)
+		}
+		left -= 5 << 20
+		// One more snapshot fits at least when the alarm comes.
+		if is, want := raised(), left <= 10<<20 && n > 0; is != want {
+			t.Errorf("after %d snapshots, with %d MiB left: raised %t", n+1, left>>20, is)
+		}
+	}
+	if left = 30 << 20; raised() {
+		t.Error("there is room again, and the alarm stands")
+	}
+}
+
+// TestCloneLeavesRoom: a new guest is not made of what the others need.
+func TestCloneLeavesRoom(t *testing.T) {
+	dir := t.TempDir()
+	if err := unix.Mount("clone-test", dir, "tmpfs", 0, "size=1m"); err != nil {
+		t.Fatal("cannot mount a tmpfs: ", err)
+	}
+	t.Cleanup(func() { _ = unix.Unmount(dir, 0) })
+	r, err := repository.Init(t.Context(), &repository.Directory{Path: t.TempDir()}, repository.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	w, err := r.Begin(t.Context(), nil)
+	if err == nil {
+		err = w.Stream(t.Context(), "disk.disk0", 4<<10, repository.BytesSource(make([]byte, 4<<10)), nil)
+	}
+	var made repository.Snapshot
+	if err == nil {
+		made, err = w.Commit(t.Context(), repository.Description{Guest: "web", Time: time.Now()})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	one := kept{shelf: snapshot.NewShelf(r)}
+	one.Key, one.Disks = made.ID, []snapshot.Disk{{Name: "disk0", Size: 4 << 10}}
+	spec := vm.Spec{Name: "new", Disks: []vm.Disk{{Name: "disk0"}}}
+	layout := vm.Layout{State: t.TempDir()}
+	path := layout.Disk(spec.Disks[0], false).Path
+	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	s := &Snapshots{Commands: service.Beside{Commands: &service.Commands{StateDir: dir}}}
+	fill := s.filler(one, spec, &api.SnapshotWork{}, func(api.SnapshotWork) {})
+	if err := fill(t.Context(), layout); err != nil {
+		t.Errorf("with room: %v", err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "guests"), make([]byte, 1<<20-4<<10), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := fill(t.Context(), layout); !errors.Is(err, vm.ErrNoRoom) {
+		t.Errorf("without: %v", err)
+	}
+}

@@ -1,0 +1,64 @@
+package cli
+
+import "strings"
+
+// profile has settings by their names in lower case.
+type profile map[string]string
+
+// unnamed is the profile of the lines before the first section, as in a file for a shell.
+const unnamed = ""
+
+// awsconfigParse reads a credentials file or, with config, a config file, where only "[default]" and
+// "[profile NAME]" are profiles.
+func awsconfigParse(text string, config bool) map[string]profile {
+	profiles := map[string]profile{}
+	name, wanted := unnamed, !config
+	nestedBelow := -1 // the indentation of a line such as "s3 =", whose settings are not the profile's
+	for raw := range strings.Lines(text) {
+		line := strings.TrimSpace(raw)
+		indent := len(raw) - len(strings.TrimLeft(raw, " \t"))
+		if line == "" || line[0] == '#' || line[0] == ';' || nestedBelow >= 0 && indent > nestedBelow {
+			continue
+		}
+		nestedBelow = -1
+		if line[0] == '[' {
+			if name, wanted = section(line, config); wanted && profiles[name] == nil {
+				profiles[name] = profile{}
+			}
+			continue
+		}
+		line = strings.TrimPrefix(line, "export ")
+		i := strings.IndexAny(line, "=:")
+		if i < 0 {
+			continue
+		}
+		key, value := strings.ToLower(strings.TrimSpace(line[:i])), strings.TrimSpace(line[i+1:])
+		if value == "" {
+			nestedBelow = indent
+		}
+		if wanted {
+			if profiles[name] == nil {
+				profiles[name] = profile{}
+			}
+			profiles[name][key] = strings.Trim(value, `"'`)
+		}
+	}
+	return profiles
+}
+
+// section returns the name in a section's header, and whether the section is a profile.
+func section(line string, config bool) (string, bool) {
+	header, _, closed := strings.Cut(line[1:], "]")
+	words := strings.Fields(header)
+	switch {
+	case !closed || len(words) == 0:
+		return "", false
+	case len(words) > 1 && words[0] == "profile":
+		name := strings.Trim(strings.Join(words[1:], " "), `"'`)
+		return name, name != unnamed
+	case len(words) > 1 && (words[0] == "sso-session" || words[0] == "services"):
+		return "", false
+	}
+	name := strings.Join(words, " ")
+	return name, !config || name == "default"
+}

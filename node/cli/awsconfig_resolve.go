@@ -1,0 +1,135 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"vmctl/vm/parse"
+)
+
+// Options are what the command line says. They take precedence over everything else.
+type Options struct {
+	File    string // with the access key, in place of the environment's key and ~/.aws/credentials
+	Profile string
+	Region  string
+	CAFile  string
+	Getenv  func(string) string
+}
+
+// Settings are what a bucket is opened with.
+type Settings struct {
+	AccessKey, SecretKey, SessionToken string
+	Region, CAFile, Endpoint           string
+}
+
+// Resolve returns the settings. The three parts of an access key always come from one source.
+func Resolve(o Options) (Settings, error) {
+	env := profile{}
+	for _, name := range []string{"aws_access_key_id", "aws_secret_access_key", "aws_session_token", "aws_security_token"} {
+		env[name] = o.Getenv(strings.ToUpper(name))
+	}
+	fromEnv := o.File == "" && o.Profile == "" && env.hasKey()
+	name, credentials, config, err := o.profiles()
+	if err != nil && !fromEnv { // the environment suffices without ~/.aws
+		return Settings{}, err
+	}
+	key, source := credentials, fmt.Sprintf("profile %q", name)
+	switch {
+	case fromEnv:
+		key, source = env, "the environment"
+	case !credentials.hasKey() && o.File == "":
+		key = config
+	}
+	setting := func(names ...string) string {
+		for _, p := range []profile{credentials, config} {
+			for _, name := range names {
+				if p[name] != "" {
+					return p[name]
+				}
+			}
+		}
+		return ""
+	}
+	s := Settings{
+		AccessKey: key["aws_access_key_id"], SecretKey: key["aws_secret_access_key"], SessionToken: cmp.Or(key["aws_session_token"], key["aws_security_token"]),
+		Region:   cmp.Or(o.Region, o.Getenv("AWS_REGION"), o.Getenv("AWS_DEFAULT_REGION"), setting("aws_region", "region", "aws_default_region")),
+		CAFile:   o.expand(cmp.Or(o.CAFile, o.Getenv("AWS_CA_BUNDLE"), setting("ca_bundle", "aws_ca_bundle"))),
+		Endpoint: cmp.Or(o.Getenv("AWS_ENDPOINT_URL_S3"), o.Getenv("AWS_ENDPOINT_URL"), setting("aws_endpoint_url_s3", "aws_endpoint_url", "endpoint_url")),
+	}
+	complete := s.AccessKey != "" && s.SecretKey != ""
+	for _, way := range []string{"role_arn", "sso_session", "sso_start_url", "credential_process"} {
+		// With a role, a key in the profile is only what the role is assumed with.
+		if !fromEnv && setting(way) != "" && (!complete || way == "role_arn" && (o.File == "" || credentials[way] != "")) {
+			return Settings{}, fmt.Errorf("%s gets its access key by %s, which vmctl does not support: give a key that does not expire, "+
+				"or the output of `aws configure export-credentials --format env` with --credentials FILE", source, way)
+		}
+	}
+	switch {
+	case complete:
+		return s, nil
+	case o.File != "" && name == unnamed:
+		return Settings{}, fmt.Errorf("--credentials: %s has no lines with aws_access_key_id and aws_secret_access_key", o.File)
+	case o.File != "":
+		return Settings{}, fmt.Errorf("--credentials: %s of %s has no lines with aws_access_key_id and aws_secret_access_key", source, o.File)
+	case key.hasKey() || o.Profile != "":
+		return Settings{}, fmt.Errorf("%s lacks AWS_ACCESS_KEY_ID or AWS_SECRET_ACCESS_KEY", source)
+	}
+	return Settings{}, errors.New("the access key of the bucket is missing: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --profile NAME or --credentials FILE")
+}
+
+func (p profile) hasKey() bool { return p["aws_access_key_id"]+p["aws_secret_access_key"] != "" }
+
+// profiles returns the chosen profile from the credentials file and from the config file.
+func (o Options) profiles() (name string, credentials, config profile, err error) {
+	asked := cmp.Or(o.Profile, o.Getenv("AWS_PROFILE"), o.Getenv("AWS_DEFAULT_PROFILE"))
+	name = cmp.Or(asked, "default")
+	path := o.expand(cmp.Or(o.File, o.Getenv("AWS_SHARED_CREDENTIALS_FILE"), "~/.aws/credentials"))
+	all, err := read(path, false)
+	if err != nil && (o.File != "" || !errors.Is(err, fs.ErrNotExist)) {
+		return "", nil, nil, fmt.Errorf("read the credentials: %w", err)
+	}
+	if o.File != "" && o.Profile == "" && all[name] == nil {
+		if all[unnamed].hasKey() || len(all) == 0 || len(all) == 1 && all[unnamed] != nil {
+			return unnamed, all[unnamed], nil, nil
+		}
+		if asked == "" && len(all) == 1 { // the file leaves no doubt
+			name = slices.Collect(maps.Keys(all))[0]
+		}
+	}
+	configPath := o.expand(cmp.Or(o.Getenv("AWS_CONFIG_FILE"), "~/.aws/config"))
+	configs, err := read(configPath, true)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && o.File == "" {
+		return "", nil, nil, fmt.Errorf("read the AWS config file: %w", err)
+	}
+	if all[name] == nil && (o.File != "" || asked != "" && configs[name] == nil) {
+		known := slices.Collect(maps.Keys(all))
+		if o.File == "" {
+			known, path = slices.AppendSeq(known, maps.Keys(configs)), path+" or "+configPath
+		}
+		slices.Sort(known)
+		known = slices.DeleteFunc(slices.Compact(known), func(name string) bool { return name == unnamed })
+		return "", nil, nil, fmt.Errorf("there is no profile %q in %s: choose one with --profile (found: %s)", name, path, cmp.Or(strings.Join(known, ", "), "none"))
+	}
+	return name, all[name], configs[name], nil
+}
+
+func read(path string, config bool) (map[string]profile, error) {
+	data, err := parse.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	return awsconfigParse(string(data), config), nil
+}
+
+func (o Options) expand(path string) string {
+	if rest, ok := strings.CutPrefix(path, "~/"); ok {
+		return filepath.Join(cmp.Or(o.Getenv("HOME"), "/root"), rest)
+	}
+	return path
+}

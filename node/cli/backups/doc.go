@@ -1,2 +1,0 @@
-// Package backups is `vmctl backup`: a file a verb.
-package backups

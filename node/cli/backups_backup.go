@@ -1,0 +1,251 @@
+package cli
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"vmctl/node/api"
+)
+
+// Command is the group of verbs.
+func Command() *cli.Command {
+	return Group("backup", "keep guests in other places, and bring them back",
+		backupsAddCommand("init", "begin: the same as 'vmctl backup place add'"), backupPlaceCommand(), backupRunCommand(), backupListCommand(),
+		backupRestoreCommand(), backupRemoveCommand(), backupTestCommand(), backupCheckCommand(), backupPruneCommand())
+}
+
+func backups(c *cli.Context) api.BackupClient { return api.BackupClient{Client: Client(c)} }
+
+// backingUp shows how far something done with a backup is, on a terminal.
+func backingUp(c *cli.Context) (each func(api.BackupWork) error, done func()) {
+	say, done := Working(c)
+	return func(w api.BackupWork) error { return say(w.SnapshotWork) }, done
+}
+
+func backupRunCommand() *cli.Command {
+	return &cli.Command{
+		Name: "run", Usage: "back up a guest, or all guests, as they are now", ArgsUsage: "[VM]",
+		Description: "The guest stands still for some milliseconds and is kept on its host, as by `vmctl snapshot create`. From there it is\n" +
+			"copied to the place. If the place cannot be used, that is done as soon as it can.\n\n" +
+			"With --schedule it is done by itself from then on, not now. What was missed is made up for once.\n\n" +
+			"Examples:\n   vmctl backup run till --to nas\n   vmctl backup run --to nas --schedule daily --keep-daily 7 --keep-weekly 4",
+		Flags: append([]cli.Flag{
+			&cli.StringFlag{Name: "schedule", Usage: "`WHEN`: hourly, daily, weekly, or systemd's words such as \"Mon..Fri 22:00\"; off ends it"},
+			&cli.StringFlag{Name: "to", Usage: "name of the `PLACE`; default: the only one there is"},
+			&cli.BoolFlag{Name: "no-memory", Usage: "back up the disks only: the guest boots when it is restored", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "quiesce", Usage: "have qemu-guest-agent in the guest freeze its file systems for the moment", DisableDefaultText: true},
+			&cli.StringFlag{Name: "description", Usage: "a `TEXT` for people"},
+		}, keepFlags()...),
+		Action: backupRun,
+	}
+}
+
+func backupRun(c *cli.Context) error {
+	if isPlan(c) {
+		return backupPlan(c)
+	}
+	var names []string
+	if c.Args().Present() {
+		args, err := Arguments(c, "VM")
+		if err != nil {
+			return err
+		}
+		names = args
+	} else {
+		vms, err := Client(c).VMs(c.Context)
+		if err != nil {
+			return err
+		}
+		for _, v := range vms {
+			names = append(names, v.UUID)
+		}
+		if len(names) == 0 {
+			return api.Errorf(api.NotFound, "there are no guests to back up")
+		}
+	}
+	list := []api.Backup{}
+	var failed error
+	options := api.BackupOptions{Place: c.String("to"), Description: c.String("description"), NoMemory: c.Bool("no-memory"), Quiesce: c.Bool("quiesce")}
+	each, done := backingUp(c)
+	for _, name := range names {
+		work, err := backups(c).Run(c.Context, name, options, each)
+		done()
+		if c.Context.Err() != nil {
+			return c.Context.Err()
+		}
+		if err != nil && len(names) == 1 {
+			return err
+		}
+		if err != nil { // the others are backed up all the same
+			Report(err, c.App.ErrWriter)
+			failed = api.Errorf(api.AsError(err).Code, "not all guests were backed up")
+			continue
+		}
+		SnapshotsWarn(c, work.SnapshotWork)
+		list = append(list, *work.Backup)
+	}
+	if err := Show(c, list, func(w *tabwriter.Writer) {
+		for _, b := range list {
+			fmt.Fprintf(w, "%s is kept in %s: backup %s, %s, of which %s are new there\n", b.VM, b.Place, ShortID(b.ID), Bytes(b.Bytes), Bytes(b.StoredBytes))
+		}
+	}); err != nil {
+		return err
+	}
+	return failed
+}
+
+// ShortID is as much of one as people need.
+// ShortID is as much of a backup's ID as people need.
+func ShortID(id string) string { return id[:min(len(id), 8)] }
+
+func backupListCommand() *cli.Command {
+	return &cli.Command{
+		Name: "ls", Usage: "list backups", ArgsUsage: "[VM]",
+		Description: "NEW is what a backup has added to its place. A guest that was removed is found by the name that it had, or its UUID.\n" +
+			"ORIGIN is the cluster that wrote the backup, or the node if it was in none.",
+		Action: backupList,
+	}
+}
+
+func backupList(c *cli.Context) error {
+	vm := ""
+	if c.Args().Present() {
+		args, err := Arguments(c, "VM")
+		if err != nil {
+			return err
+		}
+		vm = args[0]
+	}
+	list, err := backups(c).List(c.Context, vm)
+	if err != nil {
+		return err
+	}
+	if away := slices.Sorted(maps.Keys(list.Away)); len(list.Backups) == 0 && len(away) > 0 {
+		return api.Errorf(api.Unreachable, "place %s cannot be read: %s", away[0], list.Away[away[0]]).WithHint("`vmctl backup place ls` shows all places.")
+	}
+	for _, place := range slices.Sorted(maps.Keys(list.Away)) {
+		fmt.Fprintf(Harmless(c.App.ErrWriter), "vmctl: warning: place %s cannot be read: %s\n", place, list.Away[place])
+	}
+	SnapshotsWarn(c, api.SnapshotWork{Warnings: list.Warnings})
+	return Show(c, append([]api.Backup{}, list.Backups...), func(w *tabwriter.Writer) {
+		if len(list.Backups) == 0 {
+			fmt.Fprintln(w, "there are no backups")
+			return
+		}
+		fmt.Fprintln(w, "VM\tBACKUP\tTIME\tHAS\tSIZE\tNEW\tPLACE\tORIGIN\tDESCRIPTION")
+		for _, b := range list.Backups {
+			has := Content(api.Snapshot{Memory: b.Memory, Quiesced: b.Quiesced})
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", b.VM, ShortID(b.ID), b.Time.Local().Format(time.DateTime), has, Bytes(b.Bytes), Bytes(b.StoredBytes), b.Place, Cell(originText(b)), Cell(b.Description))
+		}
+	})
+}
+
+// originText names the origin of a backup. That of another cluster has its ID, because names may repeat.
+func originText(b api.Backup) string {
+	switch {
+	case !b.Foreign:
+		return b.Origin
+	case b.OriginID == b.Origin:
+		return fmt.Sprintf("%s (node %s)", b.Origin, b.Node)
+	}
+	return fmt.Sprintf("%s (foreign, %s)", b.Origin, ShortID(b.OriginID))
+}
+
+func originFlag() cli.Flag {
+	return &cli.StringFlag{Name: "origin", Usage: "take a backup of this `ORIGIN`, by name or ID; default: this cluster, or the only origin"}
+}
+
+func backupRestoreCommand() *cli.Command {
+	return &cli.Command{
+		Name: "restore", Usage: "have a guest be as it is in a backup", ArgsUsage: "VM",
+		Description: "A guest that is there goes back, as by `vmctl snapshot restore`: it is kept as it is now first. One that is no more is\n" +
+			"made again on this node, with its name and addresses, also if this node has never known it. It goes on where it was.\n" +
+			"Without --id it is this cluster's newest backup. A guest from another cluster gets its backup schedule back.\n\n" +
+			"Examples:\n   vmctl backup restore till\n   vmctl backup restore till --id 4KQX7ZPA --as till-monday --start",
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "id", Usage: "the `BACKUP`, as `vmctl backup ls` shows it"},
+			&cli.StringFlag{Name: "from", Usage: "look only in this `PLACE`"},
+			originFlag(),
+			&cli.StringFlag{Name: "as", Usage: "make a new guest with this `NAME`; the old one stays as it is"},
+			&cli.BoolFlag{Name: "start", Usage: "start the guest, also if it was off", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "instant", Usage: "have a guest that is no more, or a new one, run before its disks are here", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "no-memory", Usage: "boot the guest from the disks of the backup", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "discard-current", Usage: "do not keep the guest as it is now", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "force", Usage: "skip the checks of failover capacity and disk space", DisableDefaultText: true},
+		},
+		Action: backupRestore,
+	}
+}
+
+func backupRestore(c *cli.Context) error {
+	args, err := Arguments(c, "VM")
+	if err != nil {
+		return err
+	}
+	each, done := backingUp(c)
+	work, err := backups(c).Restore(c.Context, args[0], api.BackupRestoreOptions{
+		ID: c.String("id"), Place: c.String("from"), Origin: c.String("origin"), As: c.String("as"), Start: c.Bool("start"), Instant: c.Bool("instant"),
+		NoMemory: c.Bool("no-memory"), DiscardCurrent: c.Bool("discard-current"), Force: c.Bool("force"),
+	}, each)
+	done()
+	if err != nil {
+		return err
+	}
+	SnapshotsWarn(c, work.SnapshotWork)
+	return Show(c, work, func(w *tabwriter.Writer) {
+		how := "has the disks of"
+		switch {
+		case work.Resumed && c.Bool("instant"):
+			how = "goes on, and its disks are filled from"
+		case work.Resumed:
+			how = "goes on from"
+		case c.Bool("instant"):
+			how = "runs, and its disks are filled from"
+		}
+		fmt.Fprintf(w, "%s %s backup %s of %s\n", work.VM, how, ShortID(work.Backup.ID), work.Backup.Time.Local().Format(time.DateTime))
+		if work.Kept != "" {
+			fmt.Fprintf(w, "as it was before, it is kept as snapshot %s\n", work.Kept)
+		}
+	})
+}
+
+// Age is how old the newest backup of a guest is, and that of those that were tried.
+func Age(b *api.GuestBackup) string {
+	switch {
+	case b != nil && b.Time == nil && b.Unscheduled:
+		return "NO BACKUPS since its restore: none scheduled"
+	case b == nil || b.Time == nil:
+		return "none"
+	case b.Tried == nil:
+		return Ago(b.AgeSeconds)
+	case b.Tried.Failed != "":
+		return Ago(b.AgeSeconds) + ", DOES NOT START"
+	case b.Tried.Made.Equal(b.Time.Time):
+		return Ago(b.AgeSeconds) + ", tried"
+	}
+	tried := time.Since(b.Tried.Made.Time).Seconds()
+	return Ago(b.AgeSeconds) + ", tried one of " + Ago(&tried)
+}
+
+// Text says which backups of a guest there are.
+func Text(b api.GuestBackup) string {
+	text := Age(&b)
+	if b.Place != "" {
+		text += ", in " + b.Place
+	}
+	if t := b.Tried; t != nil && t.Failed != "" {
+		text += fmt.Sprintf("; backup %s was tried at %s: %s", ShortID(t.ID), t.Time.Local().Format(time.DateTime), t.Failed)
+	} else if t != nil {
+		text += fmt.Sprintf("; backup %s answered %s after its start", ShortID(t.ID), Since(t.Seconds))
+	}
+	if len(b.Waiting) > 0 {
+		text += "; one waits for " + strings.Join(b.Waiting, " and ")
+	}
+	return text
+}

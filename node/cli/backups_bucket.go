@@ -1,0 +1,74 @@
+package cli
+
+import (
+	"cmp"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"vmctl/node/api"
+	"vmctl/vm/parse"
+)
+
+// bucketSettings puts all that opens a bucket into the request. The agents of both nodes talk to
+// the server, and they see neither this user's environment nor these files.
+func bucketSettings(c *cli.Context, options *api.BackupPlaceOptions) error {
+	s, err := Resolve(Options{File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv})
+	if err != nil {
+		return Wrong(c, "%v", err)
+	}
+	options.AccessKey, options.SecretKey, options.SessionToken, options.Region = s.AccessKey, s.SecretKey, s.SessionToken, s.Region
+	if path, ok := strings.CutPrefix(options.URL, "s3://"); ok { // the AWS CLI's form, which names no server
+		options.URL = "s3:" + strings.TrimRight(cmp.Or(s.Endpoint, amazon(s.Region)), "/") + "/" + path
+	}
+	if s.CAFile != "" && !strings.HasPrefix(options.URL, "s3:http://") {
+		if options.CA, err = readCA(s.CAFile); err != nil {
+			return Wrong(c, "read the CA of the bucket: %v", err)
+		}
+	}
+	return nil
+}
+
+func amazon(region string) string {
+	switch {
+	case region == "":
+		return "https://s3.amazonaws.com"
+	case strings.HasPrefix(region, "cn-"):
+		return "https://s3." + region + ".amazonaws.com.cn"
+	}
+	return "https://s3." + region + ".amazonaws.com"
+}
+
+// readCA returns the certificates of a PEM file, and no key that lies beside them. Of a large
+// bundle it returns those that this host does not trust anyway.
+func readCA(path string) (string, error) {
+	data, err := parse.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	var certificates []*x509.Certificate
+	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
+		if certificate, err := x509.ParseCertificate(block.Bytes); err == nil {
+			certificates = append(certificates, certificate)
+		}
+	}
+	if len(certificates) == 0 {
+		return "", fmt.Errorf("%s has no certificate in PEM form", path)
+	}
+	if len(data) > api.MostCA {
+		certificates = slices.DeleteFunc(certificates, func(c *x509.Certificate) bool {
+			_, err := c.Verify(x509.VerifyOptions{CurrentTime: c.NotBefore, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+			return err == nil
+		})
+	}
+	var bundle []byte
+	for _, c := range certificates {
+		bundle = append(bundle, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
+	}
+	return string(bundle), nil
+}

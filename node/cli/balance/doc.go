@@ -1,2 +1,0 @@
-// Package balance is `vmctl balance`, of guests and of services.
-package balance

@@ -1,2 +1,0 @@
-// Package console is `vmctl console`: the web console, its users and tokens.
-package console

@@ -1,0 +1,15 @@
+package cli
+
+import "testing"
+
+// TestMisnamed: nobody carries a file to another site that is not what its name says.
+func TestMisnamed(t *testing.T) {
+	for file, want := range map[string]bool{"till.vdi": true, "till.VHD": true, "/mnt/usb/": true, "till.vhdx": false, "till": false, "till.2026": false} {
+		if why := misnamed(file, ""); (why != "") != want {
+			t.Errorf("%s: %q", file, why)
+		}
+	}
+	if why := misnamed("till.img", "qcow2"); why != "" {
+		t.Errorf("with --format: %s", why)
+	}
+}

@@ -1,0 +1,44 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"vmctl/node/api"
+)
+
+// foreignLines say what becomes of a guest from another hypervisor.
+func foreignLines(w io.Writer, work api.ExportWork) {
+	f := work.Foreign
+	from := f.Kind
+	if f.Name != "" && f.Name != work.VM {
+		from += fmt.Sprintf(", called %q there", f.Name)
+	}
+	fmt.Fprintf(w, "guest\t%s, from %s\n", work.VM, from)
+	hardware := []string{"1 CPU"}
+	if f.CPUs > 1 {
+		hardware[0] = Count(f.CPUs, "CPU")
+	}
+	if f.Memory > 0 {
+		hardware = append(hardware, Bytes(f.Memory))
+	}
+	fmt.Fprintf(w, "hardware\t%s, %s\n", strings.Join(hardware, ", "), strings.ToUpper(f.Firmware))
+	for _, d := range f.Disks {
+		text := "empty"
+		if d.File != "" {
+			text = fmt.Sprintf("%s, %s", d.File, YesNo(d.Format == "", "packed", d.Format))
+		}
+		fmt.Fprintf(w, "%s\t%s, %s\n", d.Name, YesNo(d.Size > 0, Bytes(d.Size), "size not known yet"), text)
+	}
+	for i, n := range f.NICs {
+		leads := YesNo(n.Bridge != "", "on bridge "+n.Bridge, YesNo(n.Private != "", "on network "+n.Private+", with guests alone", "behind the host's address"))
+		fmt.Fprintf(w, "card %d\t%s%s, %s\n", i+1, leads, YesNo(n.VLAN != 0, fmt.Sprint(", VLAN ", n.VLAN), ""), YesNo(n.MAC != "", n.MAC, "with a new address"))
+	}
+	if len(f.Left) > 0 {
+		fmt.Fprintf(w, "left out\t%s\n", strings.Join(f.Left, ", "))
+	}
+	for _, note := range f.Notes {
+		fmt.Fprintf(w, "note\t%s\n", note)
+	}
+}

@@ -1,2 +1,0 @@
-// Package history makes one history of the events of two nodes.
-package history

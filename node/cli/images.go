@@ -1,0 +1,135 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	"go.yaml.in/yaml/v3"
+
+	"vmctl/node/api"
+	"vmctl/vm/parse"
+	"vmctl/vm/redact"
+)
+
+// ImagesCommand lists and removes them.
+func ImagesCommand() *cli.Command {
+	return Group("image", "list and remove images that were fetched for guests",
+		&cli.Command{Name: "ls", Usage: "list the images that this node keeps", Action: imagesList},
+		&cli.Command{
+			Name: "rm", Usage: "remove an image; guests that were made from it need it no more", ArgsUsage: "NAME",
+			Action: func(c *cli.Context) error {
+				args, err := Arguments(c, "NAME")
+				if err != nil {
+					return err
+				}
+				if err := Client(c).RemoveImage(c.Context, args[0]); err != nil {
+					return err
+				}
+				return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s removed\n", args[0]) })
+			},
+		},
+	)
+}
+
+func imagesList(c *cli.Context) error {
+	if _, err := Arguments(c); err != nil {
+		return err
+	}
+	images, err := Client(c).Images(c.Context)
+	if err != nil {
+		return err
+	}
+	return Show(c, images, func(w *tabwriter.Writer) {
+		if len(images) == 0 {
+			fmt.Fprintln(w, "no images yet; `vmctl vm create NAME --image https://...` fetches one")
+			return
+		}
+		fmt.Fprintln(w, "NAME\tSIZE\tFETCHED\tCHECKED\tFROM")
+		for _, i := range images {
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", i.Name, Bytes(i.Bytes), i.Fetched.Local().Format(time.DateTime), YesNo(i.Checksum != "", "yes", "no checksum"), redact.URL(i.URL))
+		}
+	})
+}
+
+// IsURL says whether an image has to be fetched.
+func IsURL(image string) bool {
+	return strings.HasPrefix(image, "https://") || strings.HasPrefix(image, "http://")
+}
+
+// ImagesResolve has the node fetch the images that a spec names by their addresses, and names the files
+// in their place. The checksum is that of the first.
+func ImagesResolve(c *cli.Context, spec []byte, checksum string) ([]byte, error) {
+	var document yaml.Node
+	if parse.Unmarshal(spec, &document) != nil { // the agent says what is wrong with it
+		return spec, nil
+	}
+	fetched := false
+	for _, image := range named(&document) {
+		if !IsURL(image.Value) {
+			continue
+		}
+		path, err := Fetch(c, api.ImageOptions{URL: image.Value, Checksum: checksum})
+		if err != nil {
+			return nil, err
+		}
+		image.Value, checksum, fetched = path, "", true
+	}
+	if checksum != "" {
+		return nil, Wrong(c, "--checksum is for an image that is fetched, and there is none")
+	}
+	if !fetched {
+		return spec, nil
+	}
+	return yaml.Marshal(&document)
+}
+
+// named are the values that name the images of a spec's disks.
+func named(document *yaml.Node) (images []*yaml.Node) {
+	under := func(mapping *yaml.Node, key string) *yaml.Node {
+		for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
+			if mapping.Content[i].Value == key {
+				return mapping.Content[i+1]
+			}
+		}
+		return &yaml.Node{}
+	}
+	for _, top := range document.Content {
+		for _, disk := range under(top, "disks").Content {
+			if image := under(disk, "image"); image.Kind == yaml.ScalarNode {
+				images = append(images, image)
+			}
+		}
+	}
+	return images
+}
+
+// Fetch has the node fetch a file, and says where it is.
+func Fetch(c *cli.Context, options api.ImageOptions) (path string, err error) {
+	live := LiveOn(c.App.ErrWriter)
+	began, first := time.Now(), int64(-1)
+	work, err := Client(c).FetchImage(c.Context, options, func(w api.ImageWork) error {
+		if first < 0 {
+			first = w.DoneBytes
+		}
+		text := "fetching the image: " + Bytes(w.DoneBytes)
+		if w.TotalBytes > 0 {
+			text += fmt.Sprintf(" of %s, %.0f %%", Bytes(w.TotalBytes), 100*float64(w.DoneBytes)/float64(w.TotalBytes))
+		}
+		if rate := float64(w.DoneBytes-first) / time.Since(began).Seconds(); rate > 0 && w.TotalBytes > w.DoneBytes {
+			text += ", " + Since(float64(w.TotalBytes-w.DoneBytes)/rate) + " left"
+		}
+		live.Say(text)
+		return nil
+	})
+	live.Say("")
+	if err != nil {
+		return "", err
+	}
+	if work.Image.Checksum == "" {
+		fmt.Fprintf(Harmless(c.App.ErrWriter), "vmctl: warning: %s was not checked, because its server publishes no checksum beside it; give one with --checksum\n", work.Image.Name)
+	}
+	return work.Image.Path, nil
+}

@@ -1,2 +1,0 @@
-// Package item reads what describes one disk or one network card on the command line.
-package item

@@ -1,0 +1,49 @@
+package cli
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+
+	"github.com/urfave/cli/v2"
+
+	"vmctl/node/api"
+)
+
+// LoginCommand is the one that logs in.
+func LoginCommand() *cli.Command {
+	return &cli.Command{
+		Name: "ssh", Usage: "log in to a guest, or run a command in it", ArgsUsage: "[USER@]NAME [-- COMMAND]",
+		Description: "Without USER it is the one that `vmctl vm create --user` has made. This host must reach the guest's\n" +
+			"address, which `vmctl vm show` prints. The exit code is that of ssh.",
+		Flags: []cli.Flag{&cli.StringFlag{Name: "identity", Aliases: []string{"i"}, Usage: "use the private key in `FILE`"}},
+		Action: func(c *cli.Context) error {
+			if c.NArg() == 0 {
+				return Wrong(c, "NAME is missing")
+			}
+			user, name, ok := strings.Cut(c.Args().First(), "@")
+			if !ok {
+				user, name = "", user
+			}
+			agent := Client(c)
+			v, err := agent.VM(c.Context, name)
+			if err != nil {
+				return err
+			}
+			here, err := agent.HA(c.Context)
+			if err != nil {
+				return err
+			}
+			line, err := Line(v, here.Node, user, c.String("identity"), c.Args().Tail())
+			if err != nil {
+				return err
+			}
+			program, err := exec.LookPath(line[0])
+			if err != nil {
+				return api.Errorf(api.Failed, "log in to %s: %v", name, err).WithHint("Install it: Debian's package is openssh-client.")
+			}
+			return syscall.Exec(program, line, os.Environ())
+		},
+	}
+}

@@ -1,0 +1,155 @@
+package cli
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+	"golang.org/x/crypto/ssh"
+	"golang.org/x/term"
+
+	"vmctl/node/api"
+	"vmctl/vm/cloudinit"
+	"vmctl/vm/parse"
+)
+
+// Flags are those of what cloud-init tells a guest.
+func Flags(change bool) []cli.Flag {
+	var unchanged string
+	if change {
+		unchanged = "unchanged"
+	}
+	return []cli.Flag{
+		&cli.StringFlag{Name: "user", Usage: "cloud-init makes the user `NAME`, who may become root", DefaultText: unchanged},
+		&cli.StringSliceFlag{Name: "ssh-key", Usage: "public SSH key of that user, from `FILE`; can be repeated", DefaultText: unchanged},
+		&cli.StringFlag{Name: "password", Usage: "`PASSWORD` of that user; - asks for it", DefaultText: unchanged},
+		&cli.StringSliceFlag{Name: "ip", Usage: "`ADDRESS` of the first network card, such as 10.0.0.5/24, or dhcp; repeat it for the next", DefaultText: unchanged},
+		&cli.StringFlag{Name: "gateway", Usage: "`ADDRESS` of the router, with --ip", DefaultText: unchanged},
+		&cli.StringSliceFlag{Name: "dns", Usage: "`ADDRESS` of a name server, with --ip; can be repeated", DefaultText: unchanged},
+		&cli.StringFlag{Name: "cloud-init", Usage: "your own user data for cloud-init, from `FILE`", DefaultText: unchanged},
+	}
+}
+
+// Fields are those that the flags give the spec.
+func Fields(c *cli.Context) (map[string]any, error) {
+	fields := map[string]any{}
+	for flag, field := range map[string]string{"user": "user", "gateway": "gateway"} {
+		if c.IsSet(flag) {
+			fields[field] = c.String(flag)
+		}
+	}
+	for _, flag := range []string{"ip", "dns"} {
+		if c.IsSet(flag) {
+			fields[flag] = c.StringSlice(flag)
+		}
+	}
+	if c.IsSet("ssh-key") {
+		var keys []string
+		for _, from := range c.StringSlice("ssh-key") {
+			found, err := keysOf(from)
+			if err != nil {
+				return nil, api.Errorf(api.Usage, "--ssh-key: %v", err)
+			}
+			keys = append(keys, found...)
+		}
+		fields["ssh_keys"] = keys
+	}
+	if c.IsSet("password") {
+		password := c.String("password")
+		if password == "-" {
+			var err error
+			if password, err = ask(c.App.Reader, c.App.ErrWriter); err != nil {
+				return nil, api.Errorf(api.Usage, "--password: %v", err)
+			}
+		}
+		fields["password"] = password
+	}
+	if c.IsSet("cloud-init") {
+		var data []byte
+		if file := c.String("cloud-init"); file != "" {
+			var err error
+			if data, err = parse.ReadFile(file); err != nil {
+				return nil, api.Errorf(api.Usage, "--cloud-init: %v", err)
+			}
+		}
+		fields["user_data"] = string(data)
+	}
+	return fields, nil
+}
+
+// keysOf are the public keys in a file, or the one that stands in its place.
+func keysOf(from string) (keys []string, err error) {
+	if cloudinit.CheckKey(from) == nil {
+		return []string{from}, nil
+	}
+	data, err := parse.ReadFile(from)
+	if err != nil {
+		return nil, err
+	}
+	if strings.Contains(string(data), "PRIVATE KEY-----") {
+		return nil, fmt.Errorf("%s is a private key, which stays with you: give the public one, %s.pub", from, from)
+	}
+	if strings.HasPrefix(string(data), "PuTTY-User-Key-File") {
+		return nil, fmt.Errorf("%s is a private key, which stays with you: give the file that PuTTYgen's \"Save public key\" writes", from)
+	}
+	data = savedByPuTTY.ReplaceAllFunc(data, func(block []byte) []byte { return oneLine(savedByPuTTY.FindSubmatch(block)[1]) })
+	for line := range strings.Lines(string(data)) {
+		if line = strings.TrimSpace(line); line == "" || strings.HasPrefix(line, "#") {
+			continue
+		}
+		if err := cloudinit.CheckKey(line); err != nil {
+			return nil, fmt.Errorf("%s: %w", from, err)
+		}
+		keys = append(keys, line)
+	}
+	if len(keys) == 0 {
+		return nil, fmt.Errorf("%s has no key", from)
+	}
+	return keys, nil
+}
+
+// savedByPuTTY is a key in the form of RFC 4716, behind its headers.
+var savedByPuTTY = regexp.MustCompile(`(?s)---- BEGIN SSH2 PUBLIC KEY ----.*?\n(AAAA[A-Za-z0-9+/=\s]+)---- END SSH2 PUBLIC KEY ----`)
+
+// oneLine is that key as OpenSSH has it, if it is one.
+func oneLine(encoded []byte) []byte {
+	data, _ := base64.StdEncoding.DecodeString(string(bytes.Join(bytes.Fields(encoded), nil)))
+	key, err := ssh.ParsePublicKey(data)
+	if err != nil {
+		return encoded
+	}
+	return ssh.MarshalAuthorizedKey(key)
+}
+
+// ask reads a password: a line, or what is typed twice without being shown.
+func ask(in io.Reader, out io.Writer) (string, error) {
+	file, ok := in.(*os.File)
+	if !ok || !term.IsTerminal(int(file.Fd())) {
+		line, err := bufio.NewReader(in).ReadString('\n')
+		if line = strings.TrimRight(line, "\r\n"); line == "" {
+			return "", errors.Join(errors.New("there is none on standard input"), err)
+		}
+		return line, nil
+	}
+	var typed [2]string
+	for i, prompt := range []string{"Password: ", "Again: "} {
+		fmt.Fprint(out, prompt)
+		word, err := term.ReadPassword(int(file.Fd()))
+		fmt.Fprintln(out)
+		if err != nil {
+			return "", err
+		}
+		typed[i] = string(word)
+	}
+	if typed[0] != typed[1] || typed[0] == "" {
+		return "", errors.New("you have typed nothing, or two different ones")
+	}
+	return typed[0], nil
+}

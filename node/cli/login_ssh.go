@@ -1,0 +1,49 @@
+package cli
+
+import (
+	"encoding/json"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/vm"
+)
+
+// Line is the command that logs in to a guest, or runs a command there. user is empty for the one
+// that cloud-init has made; here is the name of this node.
+func Line(v api.VM, here, user, identity string, command []string) ([]string, error) {
+	if v.State != string(vm.StateRunning) {
+		return nil, api.Errorf(api.Conflict, "log in to %s: it is %s", v.Name, v.State).WithHint("`vmctl vm show %s` says why.", v.Name)
+	}
+	var spec vm.Spec // what this vmctl does not know of it is of no use here
+	if data, err := json.Marshal(v.Spec); err == nil {
+		_ = json.Unmarshal(data, &spec)
+	}
+	if user == "" && spec.CloudInit != nil {
+		user = spec.CloudInit.User
+	}
+	if user == "" {
+		return nil, api.Errorf(api.Usage, "log in to %s: it is not known as whom", v.Name).WithHint("Write `vmctl vm ssh USER@%s`.", v.Name)
+	}
+	// The guest keeps its key wherever it runs and whatever its address is.
+	line := []string{"ssh", "-o", "HostKeyAlias=vmctl-" + v.UUID, "-o", "StrictHostKeyChecking=accept-new", "-o", "CheckHostIP=no"}
+	if identity != "" {
+		line = append(line, "-i", identity)
+	}
+	host, port := "", ""
+	for _, n := range spec.NICs {
+		for _, forward := range n.Forward { // such as tcp:127.0.0.1:2222:22
+			if parts := strings.Split(forward, ":"); len(parts) == 4 && parts[0] == "tcp" && parts[3] == "22" && v.Owner == here {
+				host, port = strings.Replace(parts[1], "0.0.0.0", "127.0.0.1", 1), parts[2]
+			}
+		}
+	}
+	if host == "" && len(v.Addresses) > 0 {
+		host, port = v.Addresses[0], "22"
+	}
+	if host == "" {
+		return nil, api.Errorf(api.Conflict, "log in to %s: its address is not known yet", v.Name).
+			WithHint("It may still be booting: `vmctl vm logs %s`. Install qemu-guest-agent in it, or give it an address with --ip. `vmctl vm console %s` needs none.", v.Name, v.Name)
+	}
+	line = append(line, "-p", port, "-l", user, "--", host)
+	return append(line, command...), nil
+}

@@ -1,2 +1,0 @@
-// Package snapshots is `vmctl snapshot`: a file a verb.
-package snapshots

@@ -1,0 +1,104 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/urfave/cli/v2"
+
+	"vmctl/node/api"
+)
+
+func snapshotListCommand() *cli.Command {
+	return &cli.Command{
+		Name: "ls", Usage: "list snapshots, as a tree of which came from which", ArgsUsage: "[VM]",
+		Description: "A star marks the snapshot that the guest was restored from or taken last: it goes on from there. NEW is what\n" +
+			"a snapshot has added to the space that all of them take.",
+		Action: snapshotList,
+	}
+}
+
+func snapshotList(c *cli.Context) error {
+	var vm string
+	if c.Args().Present() {
+		args, err := Arguments(c, "VM")
+		if err != nil {
+			return err
+		}
+		vm = args[0]
+	}
+	list, err := Client(c).Snapshots(c.Context, vm)
+	if err != nil {
+		return err
+	}
+	return Show(c, append([]api.Snapshot{}, list...), func(w *tabwriter.Writer) {
+		if len(list) == 0 {
+			fmt.Fprintln(w, "there are no snapshots")
+			return
+		}
+		fmt.Fprintln(w, "VM\tSNAPSHOT\tTIME\tHAS\tSIZE\tNEW\tNODES\tEXPIRES\tDESCRIPTION")
+		for i := 0; i < len(list); {
+			end := i + 1
+			for ; end < len(list) && list[end].UUID == list[i].UUID; end++ {
+			}
+			Branch(w, list[i:end], "", "")
+			i = end
+		}
+	})
+}
+
+// Branch prints the snapshots that came from parent, each with what came from it. One that
+// came from its elder alone stands below it, without an indent.
+func Branch(w *tabwriter.Writer, all []api.Snapshot, parent, indent string) {
+	var children []api.Snapshot
+	for _, s := range all {
+		if s.Parent == parent {
+			children = append(children, s)
+		}
+	}
+	for i, s := range children {
+		deeper := indent
+		if len(children) > 1 && parent != "" && i < len(children)-1 {
+			deeper += "  "
+		}
+		name := deeper + s.Name
+		if s.Current {
+			name += " *"
+		}
+		fmt.Fprint(w, s.VM+"\t")
+		snapshotLine(w, name, s)
+		Branch(w, all, s.Name, deeper)
+	}
+}
+
+func snapshotShowCommand() *cli.Command {
+	return &cli.Command{Name: "show", Usage: "show what is known of a snapshot", ArgsUsage: "VM NAME", Action: snapshotShow}
+}
+
+func snapshotShow(c *cli.Context) error {
+	args, err := Arguments(c, "VM", "NAME")
+	if err != nil {
+		return err
+	}
+	s, err := Client(c).Snapshot(c.Context, args[0], args[1])
+	if err != nil {
+		return err
+	}
+	return Show(c, s, func(w *tabwriter.Writer) {
+		var disks []string
+		for _, d := range s.Disks {
+			disks = append(disks, d.Name+" "+Bytes(d.Size))
+		}
+		for _, line := range [][2]string{
+			{"guest", s.VM + " (" + s.UUID + ")"}, {"snapshot", s.Name + " (" + s.ID + ")"}, {"description", Cell(s.Description)},
+			{"taken", s.Time.Local().Format("2006-01-02 15:04:05") + " on node " + s.Node}, {"kept on", strings.Join(s.Nodes, " and ")}, {"guest then", s.State}, {"has", Content(s)},
+			{"came from", s.Parent}, {"expires", expiryText(s)}, {"disks", strings.Join(disks, ", ")}, {"memory", Bytes(s.MemoryBytes)},
+			{"size", Bytes(s.Bytes) + ", of which " + Bytes(s.StoredBytes) + " were new"}, {"machine", s.Machine + ", QEMU " + s.QEMU},
+		} {
+			if line[1] != "" {
+				fmt.Fprintf(w, "%s:\t%s\n", line[0], line[1])
+			}
+		}
+	})
+}

@@ -1,0 +1,24 @@
+package cli
+
+import (
+	"fmt"
+	"text/tabwriter"
+
+	"github.com/urfave/cli/v2"
+)
+
+func snapshotRemoveCommand() *cli.Command {
+	return &cli.Command{
+		Name: "rm", Usage: "remove a snapshot; all others stay whole", ArgsUsage: "VM NAME",
+		Action: func(c *cli.Context) error {
+			args, err := Arguments(c, "VM", "NAME")
+			if err != nil {
+				return err
+			}
+			if err := Client(c).RemoveSnapshot(c.Context, args[0], args[1]); err != nil {
+				return err
+			}
+			return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "snapshot %s of %s removed\n", args[1], args[0]) })
+		},
+	}
+}

@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"text/tabwriter"
+
+	"github.com/urfave/cli/v2"
+
+	"vmctl/node/api"
+)
+
+func snapshotVerifyCommand() *cli.Command {
+	return &cli.Command{
+		Name: "verify", Usage: "read all of a snapshot, and check it", ArgsUsage: "VM [NAME]",
+		Description: "Without NAME all snapshots of the guest are checked. The exit code is 1 if one is damaged.",
+		Action:      snapshotVerify,
+	}
+}
+
+func snapshotVerify(c *cli.Context) error {
+	names := []string{"VM", "NAME"}
+	if c.Args().Len() == 1 {
+		names = names[:1]
+	}
+	args, err := Arguments(c, names...)
+	if err != nil {
+		return err
+	}
+	each, done := Working(c)
+	work, err := Client(c).VerifySnapshots(c.Context, args[0], append(args, "")[1], each)
+	done()
+	if err != nil {
+		return err
+	}
+	SnapshotsWarn(c, work)
+	err = Show(c, work, func(w *tabwriter.Writer) {
+		for _, name := range work.Checked {
+			if work.Damaged[name] == "" {
+				fmt.Fprintf(w, "%s: whole\n", name)
+			}
+		}
+	})
+	if damaged := slices.Sorted(maps.Keys(work.Damaged)); err == nil && len(damaged) > 0 {
+		return api.Errorf(api.Failed, "snapshot %s of %s is damaged: %s", damaged[0], work.VM, work.Damaged[damaged[0]]).
+			WithHint("%s cannot be restored whole. Check the disk that has the agent's state directory.", Count(len(damaged), "snapshot"))
+	}
+	return err
+}

@@ -1,0 +1,51 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/vm"
+	"vmctl/vm/redact"
+)
+
+// WithoutSecrets removes from an error the secrets that the command line had. A message may
+// quote any argument, above all one that stands in the wrong place.
+func WithoutSecrets(err error, args []string) error {
+	if err == nil || errors.Is(err, context.Canceled) {
+		return err
+	}
+	e, secrets := *api.AsError(err), secretsIn(args)
+	if errors.Is(err, vm.ErrBadSpec) {
+		e = api.Error{Code: api.Usage, Message: err.Error()}
+	}
+	e.Message, e.Hint = redact.Values(e.Message, secrets), redact.Values(e.Hint, secrets)
+	return &e
+}
+
+// secretsIn returns the values of --password and --token, and the passwords of URLs.
+func secretsIn(args []string) (secrets []string) {
+	for i, arg := range args {
+		name, value, joined := strings.Cut(arg, "=")
+		if flag := strings.TrimLeft(name, "-"); flag != name && (flag == "password" || flag == "token") {
+			if !joined && i+1 < len(args) {
+				value = args[i+1]
+			}
+			if len(value) >= shortestMasked {
+				secrets = append(secrets, value)
+			}
+		}
+		if _, rest, ok := strings.Cut(arg, "://"); ok && strings.Contains(rest, "@") {
+			if _, password, ok := strings.Cut(rest[:strings.LastIndex(rest, "@")], ":"); ok && strings.ContainsAny(password, ", \t") {
+				// redact.Text knows the other passwords, but options are split at commas.
+				secrets = append(secrets, password)
+				secrets = append(secrets, strings.Split(password, ",")...)
+			}
+		}
+	}
+	return secrets
+}
+
+// shortestMasked keeps a password such as "web" from masking the name of a guest, which would give it away.
+const shortestMasked = 6

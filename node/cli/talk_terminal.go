@@ -1,0 +1,94 @@
+package cli
+
+import (
+	"io"
+	"os"
+	"sync"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Protect returns a writer that keeps escape sequences and control characters from a terminal.
+// A stream that is no terminal is returned as it is. All output of all commands goes through
+// it, because guests write logs, names and messages. With progress, a carriage return passes, for
+// lines that replace themselves.
+func Protect(stream io.Writer, progress bool) io.Writer {
+	if file, ok := stream.(*os.File); ok && IsTerminal(file) {
+		return &terminal{file: file, filter: filter{returns: progress}}
+	}
+	return stream
+}
+
+// Raw returns the stream behind Protect, for a command that draws on the terminal itself.
+func Raw(stream io.Writer) io.Writer {
+	if t, ok := stream.(*terminal); ok {
+		return t.file
+	}
+	return stream
+}
+
+type terminal struct {
+	file   *os.File
+	mu     sync.Mutex
+	filter filter
+}
+
+func (t *terminal) Write(p []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if _, err := t.file.Write(t.filter.text(p)); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// Plain returns text without escape sequences and control characters, except newlines and tabs.
+func Plain(text string) string { return string(new(filter).text([]byte(text))) }
+
+// Where a filter is in an escape sequence of ECMA-48.
+const (
+	inText    = iota
+	inEscape  // after ESC, and its intermediate bytes
+	inControl // after CSI, until the final byte
+	inString  // after OSC, DCS and their like, until the terminator
+)
+
+// filter removes whole escape sequences, so that a coloured boot log stays readable. A sequence
+// or a character may be split between writes. No sequence outlasts its line.
+type filter struct {
+	returns bool
+	state   int
+	partial []byte // the first bytes of a character
+}
+
+func (f *filter) text(p []byte) (out []byte) {
+	p = append(f.partial, p...)
+	for len(p) > 0 && utf8.FullRune(p) {
+		r, size := utf8.DecodeRune(p)
+		if p = p[size:]; f.passes(r) {
+			out = utf8.AppendRune(out, r)
+		}
+	}
+	f.partial = append([]byte(nil), p...)
+	return out
+}
+
+func (f *filter) passes(r rune) bool {
+	const esc, bel, csi, st = 0x1b, 0x07, 0x9b, 0x9c
+	switch {
+	case r == '\n':
+		f.state = inText
+		return true
+	case r == esc:
+		f.state = inEscape
+	case r == csi, f.state == inEscape && r == '[':
+		f.state = inControl
+	case f.state == inEscape && (r == ']' || r == 'P' || r == 'X' || r == '^' || r == '_'):
+		f.state = inString
+	case f.state == inEscape && r >= '0', f.state == inControl && r >= '@', f.state == inString && (r == bel || r == st):
+		f.state = inText
+	case f.state == inText:
+		return !unicode.IsControl(r) || r == '\t' || r == '\r' && f.returns
+	}
+	return false
+}

@@ -1,0 +1,42 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+	"unicode"
+	"unicode/utf8"
+)
+
+var sequences = map[string]string{
+	"[\x1b[0;32m OK \x1b[0m] größe\r\n":         "[ OK ] größe\n",
+	"a\x1b]0;title\x07b\x1b]52;c;aGk=\x1b\\c":   "abc",
+	"\x1bc\x1b(0\x1bP$q\"p\x1b\\\x1b[6nplain\t": "plain\t",
+	"\u009b2Ja\x9b2J\x08\x0e\x7f":               "a\ufffd2J",
+	"\x1b]never ends\nnext line":                "\nnext line",
+}
+
+func TestPlain(t *testing.T) {
+	for text, want := range sequences {
+		if got := Plain(text); got != want {
+			t.Errorf("%q becomes %q, want %q", text, got, want)
+		}
+	}
+}
+
+// FuzzFilter: no control character passes, and it does not matter where a write ends.
+func FuzzFilter(f *testing.F) {
+	for text := range sequences {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		var byBytes []byte
+		var split filter
+		for i := range len(text) {
+			byBytes = append(byBytes, split.text([]byte{text[i]})...)
+		}
+		whole := Plain(text)
+		if whole != string(byBytes) || !utf8.ValidString(whole) || strings.ContainsFunc(whole, func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' }) {
+			t.Errorf("%q becomes %q, and byte by byte %q", text, whole, byBytes)
+		}
+	})
+}

@@ -1,0 +1,220 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	"golang.org/x/term"
+
+	"vmctl/node/api"
+)
+
+// TopCommand is `vmctl top`.
+func TopCommand() *cli.Command {
+	return &cli.Command{
+		Name: "top", Usage: "show what hosts and guests take, now or since a time",
+		Description: "On a terminal the screen is live: c, m, d and n sort by processors, memory, disks and network, v by name; q ends it.\n" +
+			"Otherwise it is printed once, after the first interval.\n\n" +
+			"With --since it shows means, the most, and graphs of that time. The agent keeps a week.\n\n" +
+			"Examples:\n   vmctl top --since 12h\n   vmctl top --since 7d --sort memory",
+		Flags: []cli.Flag{
+			&cli.DurationFlag{Name: "interval", Value: 2 * time.Second, Usage: "`TIME` between two looks"},
+			&cli.DurationFlag{Name: "since", Usage: "show the last `TIME`, such as 12h or 7d", DefaultText: "now"},
+			&cli.StringFlag{Name: "sort", Value: "cpu", Usage: "by this `COLUMN`: cpu, memory, disk, network or vm"},
+		},
+		Action: top,
+	}
+}
+
+// week is how long the agent keeps the load of the past.
+const week = 7 * 24 * time.Hour
+
+func top(c *cli.Context) error {
+	if _, err := Arguments(c); err != nil {
+		return err
+	}
+	interval, by := c.Duration("interval"), c.String("sort")
+	if interval < 100*time.Millisecond || interval > time.Minute {
+		return Wrong(c, "--interval %v: use 0.1 s to 1 min", interval)
+	}
+	if orders[by] == nil {
+		return Wrong(c, "--sort %q: use cpu, memory, disk, network or vm", by)
+	}
+	back, err := Span(c, "since")
+	switch {
+	case err != nil:
+		return err
+	case back > week:
+		return Wrong(c, "--since %v: the agent keeps a week", back)
+	case c.IsSet("since"):
+		return past(c, max(back, time.Minute), by)
+	}
+	looks := &looks{agent: Client(c)}
+	if err := looks.look(c.Context); err != nil {
+		return err
+	}
+	if AsJSON(c) || !IsTerminal(c.App.Writer) || !IsTerminal(c.App.Reader) {
+		screen, err := looks.after(c.Context, interval)
+		if err != nil {
+			return err
+		}
+		screen.sort(by)
+		return Show(c, screen, screen.print)
+	}
+	return live(c, looks, interval, by)
+}
+
+// looks has what both nodes said last.
+type looks struct {
+	agent  *api.Client
+	last   []api.NodeUsage
+	silent bool // there is another node, and it is not among them
+}
+
+// look asks both nodes. One that does not answer is left out.
+func (l *looks) look(ctx context.Context) error {
+	own, err := l.agent.Usage(ctx)
+	if err != nil {
+		return err
+	}
+	l.last = []api.NodeUsage{own}
+	other, err := l.agent.PeerUsage(ctx)
+	if l.silent = err != nil && api.AsError(err).Code != api.NotFound; err == nil {
+		l.last = append(l.last, other)
+	}
+	return nil
+}
+
+// after is what was taken from the last look on.
+func (l *looks) after(ctx context.Context, interval time.Duration) (Screen, error) {
+	select {
+	case <-time.After(interval):
+	case <-ctx.Done():
+		return Screen{}, ctx.Err()
+	}
+	return l.next(ctx)
+}
+
+func (l *looks) next(ctx context.Context) (Screen, error) {
+	before := l.last
+	screen := Screen{Load: api.Load{Hosts: []api.HostLoad{}, Guests: []api.GuestLoad{}}}
+	if err := l.look(ctx); err != nil {
+		return screen, err
+	}
+	screen.silent = l.silent
+	for _, now := range l.last {
+		if i := slices.IndexFunc(before, func(then api.NodeUsage) bool { return then.Node == now.Node }); i >= 0 {
+			screen.Add(before[i], now)
+		}
+	}
+	return screen, nil
+}
+
+func (s *Screen) print(w *tabwriter.Writer) {
+	fmt.Fprintln(w, "HOST\tCPU\tMEMORY\tDISK")
+	for _, h := range s.Hosts {
+		fmt.Fprintf(w, "%s\t%.0f %%\t%.0f %%\t%.0f %%\n", h.Name, 100*h.CPU, 100*h.Memory, 100*h.Disk)
+	}
+	if s.silent {
+		fmt.Fprintln(w, "the other host does not answer: its guests are not shown")
+	}
+	fmt.Fprintln(w, "\nGUEST\tHOST\tCPUS\tMEMORY\tREAD/S\tWRITTEN/S\tIN/S\tOUT/S")
+	for _, g := range s.Guests {
+		fmt.Fprintf(w, "%s\t%s\t%.2f\t%s\t%s\t%s\t%s\t%s\n", g.VM, g.Node, g.CPU, Bytes(g.Memory),
+			Bytes(int64(g.Read)), Bytes(int64(g.Written)), Bytes(int64(g.Received)), Bytes(int64(g.Sent)))
+	}
+	if len(s.Guests) == 0 {
+		fmt.Fprintln(w, "no guest runs")
+	}
+}
+
+// live draws the screen anew until its user ends it.
+func live(c *cli.Context, looks *looks, interval time.Duration, by string) error {
+	to, from := Raw(c.App.Writer).(*os.File), c.App.Reader.(*os.File)
+	before, err := term.MakeRaw(int(from.Fd()))
+	if err != nil {
+		return fmt.Errorf("read keys from the terminal: %w", err)
+	}
+	fmt.Fprint(to, "\x1b[?1049h\x1b[?25l") // a screen of its own, without a cursor
+	defer func() {
+		fmt.Fprint(to, "\x1b[?25h\x1b[?1049l")
+		_ = term.Restore(int(from.Fd()), before)
+	}()
+	keys := make(chan byte)
+	go func() { // ends with the process: nothing else reads the terminal
+		letter := make([]byte, 1)
+		for {
+			if _, err := from.Read(letter); err != nil {
+				close(keys)
+				return
+			}
+			select {
+			case keys <- letter[0]:
+			case <-c.Context.Done():
+				return
+			}
+		}
+	}()
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
+	draw(to, "The first figures come in a moment.")
+	var screen Screen
+	for {
+		select {
+		case <-c.Context.Done():
+			return nil
+		case key, open := <-keys:
+			const interrupt = 3 // Ctrl-C, which raw terminals do not make a signal
+			if !open || key == 'q' || key == interrupt {
+				return nil
+			}
+			for word := range orders {
+				if word[0] == key {
+					by = word
+				}
+			}
+		case <-ticker.C:
+			if screen, err = looks.next(c.Context); err != nil {
+				draw(to, "The agent does not answer: "+err.Error())
+				continue
+			}
+		}
+		if screen.Hosts != nil {
+			screen.sort(by)
+			draw(to, screen.text(by))
+		}
+	}
+}
+
+func (s *Screen) text(by string) string {
+	var table bytes.Buffer
+	w := tabwriter.NewWriter(&table, 0, 4, 2, ' ', 0)
+	s.print(w)
+	_ = w.Flush()
+	return fmt.Sprintf("%s, sorted by %s\n\n%s", time.Now().Format(time.TimeOnly), by, table.String())
+}
+
+// draw replaces all that stands on the screen. What does not fit is left out.
+func draw(to *os.File, text string) {
+	width, height, err := term.GetSize(int(to.Fd()))
+	if err != nil || width < 1 || height < 1 {
+		width, height = 80, 24
+	}
+	lines := strings.Split(strings.TrimRight(Plain(text), "\n"), "\n")
+	var out strings.Builder
+	out.WriteString("\x1b[H")
+	for _, line := range lines[:min(len(lines), height)] {
+		letters := []rune(line)
+		out.WriteString(string(letters[:min(len(letters), width)]) + "\x1b[K\r\n")
+	}
+	out.WriteString("\x1b[J")
+	_, _ = io.WriteString(to, strings.TrimSuffix(out.String(), "\r\n\x1b[J")+"\x1b[J")
+}

@@ -1,2 +1,0 @@
-// Package top is `vmctl top`: what hosts and guests take just now.
-package top

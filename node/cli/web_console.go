@@ -1,0 +1,148 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/urfave/cli/v2"
+	"golang.org/x/term"
+
+	"vmctl/node/api"
+	"vmctl/node/api/openapi"
+	"vmctl/vm/parse"
+)
+
+// ConsoleCommand is `vmctl console`.
+func ConsoleCommand() *cli.Command {
+	rights := func() []cli.Flag {
+		return []cli.Flag{
+			&cli.StringFlag{Name: "role", Usage: "`ROLE`: look, operate (power, screens, moves, snapshots) or administer (all that root may)", DefaultText: "look"},
+			&cli.StringFlag{Name: "expire", Usage: "let it end after `TIME`, such as 90d", DefaultText: "never"},
+		}
+	}
+	return Group("console", "serve the web console and the API over HTTPS; users and tokens",
+		&cli.Command{Name: "enable", Usage: "serve it on this node, and print a link that logs in once", Action: action(enable), Flags: []cli.Flag{
+			&cli.StringFlag{Name: "listen", Usage: "`ADDRESS` and port", DefaultText: "as it is, or :7443"},
+			&cli.StringFlag{Name: "certificate", Usage: "PEM `FILE` with the certificate and its chain", DefaultText: "one that the node signs itself"},
+			&cli.StringFlag{Name: "key", Usage: "PEM `FILE` with its key"},
+		}},
+		&cli.Command{Name: "disable", Usage: "stop serving it on this node", Action: action(disable)},
+		&cli.Command{Name: "token", Usage: "make a token for a program, and print it once", ArgsUsage: "NAME", Flags: rights(), Action: action(account, "NAME")},
+		&cli.Command{Name: "user", Usage: "make or change a user; the password is asked for, or read from standard input", ArgsUsage: "NAME", Flags: rights(), Action: action(account, "NAME")},
+		&cli.Command{Name: "ls", Usage: "list users and tokens", Action: action(list)},
+		&cli.Command{Name: "rm", Usage: "remove a user or a token", ArgsUsage: "NAME", Action: action(remove, "NAME")},
+		&cli.Command{Name: "openapi", Usage: "print the description of the API", Action: action(describe)},
+	)
+}
+
+func action(do func(*cli.Context, api.Gate) error, arguments ...string) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		if c.Command.Name == "user" && c.NArg() > 1 { // the second word is most likely the password
+			return Wrong(c, "too many arguments: give only the name; the password is asked for, or read from standard input")
+		}
+		if _, err := Arguments(c, arguments...); err != nil {
+			return err
+		}
+		return do(c, api.Gate{Client: Client(c)})
+	}
+}
+
+func enable(c *cli.Context, gate api.Gate) error {
+	link, err := gate.Enable(c.Context, api.ConsoleOptions{Listen: c.String("listen"), Certificate: Here(c.String("certificate")), Key: Here(c.String("key"))})
+	if err != nil {
+		return err
+	}
+	return Show(c, link, func(w *tabwriter.Writer) {
+		fmt.Fprintf(c.App.ErrWriter, "If the browser warns, compare the certificate's SHA-256 with\n%s\nThis link logs in once, until %s:\n", link.Fingerprint, link.Expires.Local().Format("15:04"))
+		fmt.Fprintln(w, link.URL)
+	})
+}
+
+func disable(c *cli.Context, gate api.Gate) error {
+	if err := gate.Disable(c.Context); err != nil {
+		return err
+	}
+	return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "the console of this node is off") })
+}
+
+func account(c *cli.Context, gate api.Gate) (err error) {
+	a := api.Account{Name: c.Args().First(), Role: api.Role(c.String("role")), User: c.Command.Name == "user"}
+	if c.IsSet("expire") {
+		life, err := parse.Duration(c.String("expire"))
+		if err != nil || life <= 0 {
+			return Wrong(c, "--expire %s: use a time such as 12h or 90d", c.String("expire"))
+		}
+		a.Expires = &api.Time{Time: time.Now().Add(life)}
+	}
+	if a.User {
+		if a.Secret, err = password(c); err != nil {
+			return err
+		}
+	}
+	if a, err = gate.SetAccount(c.Context, a); err != nil {
+		return err
+	}
+	return Show(c, a, func(w *tabwriter.Writer) {
+		fmt.Fprintln(w, YesNo(a.User, a.Name+" may "+string(a.Role), a.Secret))
+	})
+}
+
+func password(c *cli.Context) (string, error) {
+	terminal, ok := c.App.Reader.(*os.File)
+	if !ok || !IsTerminal(terminal) {
+		data, err := parse.ReadAll(c.App.Reader, "the password")
+		return strings.TrimRight(string(parse.UTF8(data)), "\r\n"), err
+	}
+	was, err := term.MakeRaw(int(terminal.Fd())) // so Ctrl-C ends the question, and leaves the terminal as it was
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = term.Restore(int(terminal.Fd()), was) }()
+	asking := term.NewTerminal(terminal, "")
+	var typed [2]string
+	for i, question := range []string{"Password: ", "Once more: "} {
+		if typed[i], err = asking.ReadPassword(question); err != nil {
+			return "", context.Canceled
+		}
+	}
+	if typed[0] != typed[1] {
+		return "", api.Errorf(api.Usage, "the two passwords differ")
+	}
+	return typed[0], nil
+}
+
+func list(c *cli.Context, gate api.Gate) error {
+	all, err := gate.Accounts(c.Context)
+	if err != nil {
+		return err
+	}
+	return Show(c, all, func(w *tabwriter.Writer) {
+		fmt.Fprintln(w, "NAME\tKIND\tROLE\tENDS")
+		for _, a := range all {
+			ends := "never"
+			if a.Expires != nil {
+				ends = a.Expires.Local().Format(time.DateTime)
+			}
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, YesNo(a.User, "user", "token"), a.Role, ends)
+		}
+	})
+}
+
+func remove(c *cli.Context, gate api.Gate) error {
+	if err := gate.RemoveAccount(c.Context, c.Args().First()); err != nil {
+		return err
+	}
+	return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, c.Args().First(), "removed") })
+}
+
+func describe(c *cli.Context, _ api.Gate) error {
+	document, err := openapi.Document()
+	if err == nil {
+		_, err = fmt.Fprintf(c.App.Writer, "%s\n", document)
+	}
+	return err
+}

@@ -1,0 +1,131 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"vmctl/node/api"
+)
+
+// keeper notes what the agent is asked.
+type keeper struct {
+	options  chan api.ConsoleOptions
+	accounts chan api.Account
+}
+
+func (k keeper) Enable(_ context.Context, o api.ConsoleOptions) (api.ConsoleLink, error) {
+	k.options <- o
+	return api.ConsoleLink{URL: "https://a:7443/#link=ONCE", Fingerprint: "AB:CD"}, nil
+}
+
+func (keeper) Disable(context.Context) error { return nil }
+
+func (keeper) Accounts() ([]api.Account, error) {
+	end := &api.Time{Time: time.Date(2030, 1, 2, 3, 4, 5, 0, time.Local)}
+	return []api.Account{{Name: "anna", User: true, Role: api.Operate}, {Name: "robot", Role: api.Look, Expires: end}}, nil
+}
+
+func (k keeper) SetAccount(a api.Account) (api.Account, error) {
+	k.accounts <- a
+	if a.Secret = ""; !a.User {
+		a.Secret = "vmctl_SECRET"
+	}
+	return a, nil
+}
+
+func (keeper) RemoveAccount(name string) error {
+	if name != "anna" {
+		return api.Errorf(api.NotFound, "no user or token is named %q", name)
+	}
+	return nil
+}
+
+type outcome struct {
+	out, beside string
+	err         error
+}
+
+// consoleAgent gives a way to run `vmctl console` with words and a standard input.
+func consoleAgent(t *testing.T) (keeper, func(words, input string) outcome) {
+	k, socket := keeper{make(chan api.ConsoleOptions, 9), make(chan api.Account, 9)}, filepath.Join(t.TempDir(), "s")
+	listener, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &http.Server{Handler: (&api.Backend{Gatekeeper: k, Log: slog.New(slog.DiscardHandler)}).Handler()}
+	go func() { _ = server.Serve(listener) }()
+	t.Cleanup(func() { server.Close() })
+	return k, func(words, input string) outcome {
+		var out, beside strings.Builder
+		app := &cli.App{
+			Commands: []*cli.Command{ConsoleCommand()}, Flags: []cli.Flag{&cli.StringFlag{Name: "socket", Value: socket}},
+			Reader: strings.NewReader(input), Writer: &out, ErrWriter: &beside, ExitErrHandler: func(*cli.Context, error) {},
+		}
+		err := app.RunContext(t.Context(), strings.Fields("vmctl console "+words))
+		return outcome{out.String(), beside.String(), err}
+	}
+}
+
+func TestEnable(t *testing.T) {
+	k, run := consoleAgent(t)
+	got := run("enable --listen :8443 --certificate site.pem", "")
+	if got.err != nil || got.out != "https://a:7443/#link=ONCE\n" || !strings.Contains(got.beside, "AB:CD") {
+		t.Fatalf("%+v", got)
+	}
+	here, _ := os.Getwd()
+	if asked := <-k.options; asked != (api.ConsoleOptions{Listen: ":8443", Certificate: filepath.Join(here, "site.pem")}) {
+		t.Errorf("asked for %+v", asked)
+	}
+}
+
+func TestAccounts(t *testing.T) {
+	k, run := consoleAgent(t)
+	if got := run("token --role operate --expire 2d robot", ""); got.err != nil || got.out != "vmctl_SECRET\n" {
+		t.Fatalf("%+v", got)
+	}
+	if a := <-k.accounts; a.User || a.Role != api.Operate || time.Until(a.Expires.Time).Round(time.Hour) != 48*time.Hour {
+		t.Errorf("asked for %+v", a)
+	}
+	if got := run("user --role look anna", " with spaces \r\n"); got.err != nil || got.out != "anna may look\n" {
+		t.Fatalf("%+v", got)
+	}
+	if a := <-k.accounts; !a.User || a.Secret != " with spaces " || a.Expires != nil {
+		t.Errorf("asked for %+v", a)
+	}
+}
+
+func TestAnswers(t *testing.T) {
+	k, run := consoleAgent(t)
+	for words, want := range map[string]string{
+		"ls":      "NAME KIND ROLE ENDS anna user operate never robot token look 2030-01-02 03:04:05",
+		"rm anna": "anna removed", "disable": "the console of this node is off",
+	} {
+		if got := run(words, ""); got.err != nil || strings.Join(strings.Fields(got.out), " ") != want {
+			t.Errorf("%s: %+v", words, got)
+		}
+	}
+	for words, code := range map[string]api.Code{
+		"rm bert": api.NotFound, "token": api.Usage, "token --expire soon robot": api.Usage, "token --expire 0s robot": api.Usage, "enable more": api.Usage,
+	} {
+		if got := run(words, ""); got.err == nil || api.AsError(got.err).Code != code || got.out != "" {
+			t.Errorf("%s: %+v", words, got)
+		}
+	}
+	if len(k.accounts)+len(k.options) > 0 {
+		t.Error("what was wrong has reached the agent")
+	}
+	var document struct{ Paths map[string]any }
+	if err := json.Unmarshal([]byte(run("openapi", "").out), &document); err != nil || document.Paths["/v1/accounts"] == nil {
+		t.Errorf("the description of the API: %v", err)
+	}
+}

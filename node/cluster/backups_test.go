@@ -1,0 +1,42 @@
+package cluster
+
+import (
+	"log/slog"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/node/transport"
+	"vmctl/store"
+)
+
+// TestLaterWordAboutBackupsStands, also one about what was removed.
+func TestLaterWordAboutBackupsStands(t *testing.T) {
+	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	x := NewExchange(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
+	x.members.identity = &transport.Identity{}
+	x.Self, x.Tell = func() Info { return Info{} }, func() (State, map[string][]records.Kept) { return State{}, nil }
+	at := func(seconds int, url string) records.Backup {
+		return records.Backup{Changed: time.Unix(int64(seconds), 0), Removed: url == "", Place: &records.BackupPlace{Name: "nas", URL: url}}
+	}
+	for _, step := range []struct {
+		said records.Backup
+		want string
+	}{{at(2, "dir:/b"), "dir:/b"}, {at(1, "dir:/a"), "dir:/b"}, {at(3, ""), ""}, {at(2, "dir:/b"), ""}, {at(4, "dir:/c"), "dir:/c"}} {
+		if err := x.Learn(Knowledge{Backups: map[string]records.Backup{"place/nas": step.said}}); err != nil {
+			t.Fatal(err)
+		}
+		ours, err := x.collect()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := ours.Backups["place/nas"]; got.Place.URL != step.want || got.Removed != (step.want == "") {
+			t.Errorf("after %+v there is %+v, not %s", step.said, got, step.want)
+		}
+	}
+}

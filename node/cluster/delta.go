@@ -1,0 +1,66 @@
+package cluster
+
+import (
+	"fmt"
+
+	"vmctl/node/records"
+	"vmctl/snapshot/wire"
+)
+
+// batchBytes bounds the guest records of one message, well below the largest frame.
+const batchBytes = 1 << 20
+
+// versions returns the version of every guest record that the sender of k has.
+func (k Knowledge) versions() map[string]records.Version {
+	if k.Versions != nil {
+		return k.Versions
+	}
+	versions := make(map[string]records.Version, len(k.Guests))
+	for id, record := range k.Guests {
+		versions[id] = records.VersionOf(record)
+	}
+	return versions
+}
+
+// needs reports whether a node with the versions held would store a record of version v.
+func needs(held map[string]records.Version, id string, v records.Version) bool {
+	theirs, known := held[id]
+	return known && v.NewerThan(theirs) || !known && !v.Removed
+}
+
+// delta reduces complete knowledge to the message for a node with the versions held.
+func (k Knowledge) delta(held map[string]records.Version) (Knowledge, error) {
+	all, size := k.Guests, 0
+	k.Versions, k.Guests = k.versions(), map[string]records.Guest{}
+	for id, version := range k.Versions {
+		if !needs(held, id, version) {
+			continue
+		}
+		// An earlier release drops fields, so it keeps needing a record that it has stored.
+		// Such records do not count, or they would crowd out the others in every round.
+		if theirs, known := held[id]; known && theirs.Epoch == version.Epoch && theirs.Number == version.Number {
+			k.Guests[id] = all[id]
+			continue
+		}
+		if size >= batchBytes {
+			k.More = true
+			continue
+		}
+		encoded, err := wire.Encode(all[id])
+		if err != nil {
+			return k, fmt.Errorf("encode the record of guest %s: %w", id, err)
+		}
+		k.Guests[id], size = all[id], size+len(encoded)
+	}
+	return k, nil
+}
+
+// owes reports whether a node with the versions held needs a record of k that was not k.
+func (k Knowledge) owes(held map[string]records.Version) bool {
+	for id, version := range k.Versions {
+		if _, included := k.Guests[id]; !included && needs(held, id, version) {
+			return true
+		}
+	}
+	return false
+}

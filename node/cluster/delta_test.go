@@ -1,0 +1,49 @@
+package cluster
+
+import (
+	"maps"
+	"strconv"
+	"strings"
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/snapshot/wire"
+	"vmctl/vm"
+)
+
+// Records of 8 MB in all do not fit into one frame. They arrive in several messages, and
+// afterwards a message carries only the record that has changed.
+func TestDeltaSendsWhatThePeerLacks(t *testing.T) {
+	all, other := Knowledge{Guests: map[string]records.Guest{}}, Knowledge{Guests: map[string]records.Guest{}}
+	for i := range 1000 {
+		all.Guests[strconv.Itoa(i)] = records.Guest{Epoch: 1, Version: 1, Spec: vm.Spec{Name: strings.Repeat("x", 8<<10)}}
+	}
+	send := func() Knowledge {
+		message, err := all.delta(other.versions())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if encoded, err := wire.Encode(message); err != nil || len(encoded) > 2*batchBytes {
+			t.Fatalf("a message of %d bytes: %v", len(encoded), err)
+		}
+		maps.Copy(other.Guests, message.Guests)
+		if message.owes(other.versions()) != message.More {
+			t.Fatalf("More is %v with %d records at the peer", message.More, len(other.Guests))
+		}
+		return message
+	}
+	for rounds := 0; send().More && rounds < maxRounds; rounds++ {
+	}
+	if len(other.Guests) != len(all.Guests) {
+		t.Fatalf("the peer has %d records", len(other.Guests))
+	}
+	all.Guests["7"] = records.Guest{Epoch: 1, Version: 2, Removed: true}
+	all.Guests["never seen"] = records.Guest{Epoch: 1, Version: 2, Removed: true}
+	last := send()
+	if len(last.Guests) != 1 || !last.Guests["7"].Removed {
+		t.Errorf("%d records were sent after one change", len(last.Guests))
+	}
+	if !last.owes(Knowledge{}.versions()) {
+		t.Error("a peer that has lost its database is owed nothing")
+	}
+}

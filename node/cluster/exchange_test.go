@@ -1,0 +1,39 @@
+package cluster
+
+import (
+	"log/slog"
+	"path/filepath"
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/node/transport"
+	"vmctl/store"
+)
+
+// TestWhoHasLeftLearnsNothing: a comparison may be under way when a node leaves its
+// cluster; what the other says in it would bring the other's guests back.
+func TestWhoHasLeftLearnsNothing(t *testing.T) {
+	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	var added []string
+	x := NewExchange(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
+	x.Changed = func(id string, _ records.Guest) { added = append(added, id) }
+	x.Self, x.Tell = func() Info { return Info{} }, func() (State, map[string][]records.Kept) { return State{}, nil }
+	said := Knowledge{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
+	for _, member := range []bool{false, true} {
+		if member {
+			x.members.identity = &transport.Identity{}
+		}
+		err := x.Learn(said)
+		kept, failed := x.collect()
+		if failed != nil {
+			t.Fatal(failed)
+		}
+		if (err == nil) != member || len(added) > 0 != member || len(kept.Guests) > 0 != member {
+			t.Errorf("member %t: %v, added %q, kept %v", member, err, added, kept.Guests)
+		}
+	}
+}

@@ -1,0 +1,235 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/transport"
+	"vmctl/snapshot/wire"
+	"vmctl/store"
+)
+
+// tokenLife is how long a join token is good.
+const tokenLife = time.Hour
+
+func (m *Members) NewToken() (api.Token, error) {
+	_, id := m.Current()
+	if id == nil {
+		return api.Token{}, NoCluster("make a token")
+	}
+	token, err := transport.NewToken(transport.JoinToken, id.CACert)
+	if err != nil {
+		return api.Token{}, err
+	}
+	expires := time.Now().Add(tokenLife)
+	err = m.db.Update(func(tx *store.Tx) error {
+		_, err := tokenTable.Create(tx, token.Hash(), joinToken{Expires: expires})
+		return err
+	})
+	if err != nil {
+		return api.Token{}, fmt.Errorf("store the token: %w", err)
+	}
+	return api.Token{Token: token.String(), Expires: api.Time{Time: expires}}, nil
+}
+
+// joinExtra is what a joining node learns beside its identity.
+type joinExtra struct {
+	Members   []Member  `msgpack:"members"`
+	Witnesses []Witness `msgpack:"witnesses"`
+	Joins     uint64    `msgpack:"joins,omitempty"` // with this one; 0 from an earlier version
+	// Mode is the third vote; empty from an earlier version. The lease core hears of it
+	// by a heartbeat, as ever: this says what to wait for.
+	Mode ha.Mode `msgpack:"mode,omitempty"`
+}
+
+// Admit answers a node that asks to join: its token is used up and the node is
+// a member, durably and at once, before it gets its certificate.
+func (m *Members) Admit(request transport.JoinRequest, from net.Addr, mode ha.Mode) (transport.JoinReply, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	refuse := func(code api.Code, format string, args ...any) (transport.JoinReply, error) {
+		return transport.JoinReply{}, &wire.Refused{Code: string(code), Message: fmt.Sprintf(format, args...)}
+	}
+	if m.identity == nil {
+		return refuse(api.Conflict, "node %s is not in a cluster", m.self)
+	}
+	if !ValidName(request.Node) {
+		return refuse(api.Usage, "node name %q is not usable", request.Node)
+	}
+	if request.Node == m.self {
+		return refuse(api.Conflict, "this cluster already has a node named %s; start the agent here with another --name, or `name` in /etc/vmctl/vmctl.yaml", request.Node)
+	}
+	if other, ok := m.record.PeerOf(m.self); ok && other.Name != request.Node {
+		return refuse(api.Conflict, "the cluster already has two nodes: %s and %s", m.self, other.Name)
+	}
+	if err := m.useToken(transport.Token{Secret: request.Secret}.Hash(), request.Node); err != nil {
+		return transport.JoinReply{}, err
+	}
+	record := m.record
+	record.Members = []Member{{Name: m.self, Addr: m.addr, Told: m.addr}, {Name: request.Node, Addr: seenAddr(request.Addr, from), Told: request.Addr}}
+	record.Joins++
+	extra, err := msgpack.Marshal(joinExtra{record.Members, record.Witnesses, record.Joins, mode})
+	if err != nil {
+		return transport.JoinReply{}, fmt.Errorf("encode the members: %w", err)
+	}
+	reply, err := m.identity.Admit(request, extra)
+	if err != nil {
+		return reply, err
+	}
+	return reply, m.save(record)
+}
+
+// useToken marks a token used, or says why it is not good.
+func (m *Members) useToken(hash, node string) error {
+	return m.db.Update(func(tx *store.Tx) error {
+		row, err := tokenTable.Get(tx, hash)
+		switch {
+		case errors.Is(err, store.ErrNotFound):
+			return &wire.Refused{Code: string(api.Unsafe), Message: "the token is not from this cluster; create one with `vmctl cluster token`"}
+		case err != nil:
+			return err
+		case row.Value.UsedBy != "":
+			return &wire.Refused{Code: string(api.Unsafe), Message: fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)}
+		case time.Now().After(row.Value.Expires):
+			return &wire.Refused{Code: string(api.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
+		}
+		row.Value.UsedBy = node
+		_, err = tokenTable.Put(tx, hash, row.Value)
+		return err
+	})
+}
+
+// seenAddr replaces an unspecified host in an advertised address by the one
+// the connection came from.
+func seenAddr(advertised string, from net.Addr) string {
+	_, port, err := net.SplitHostPort(advertised)
+	if err != nil || !anyHost(advertised) {
+		return advertised
+	}
+	seen, _, err := net.SplitHostPort(from.String())
+	if err != nil {
+		return advertised
+	}
+	return net.JoinHostPort(seen, port)
+}
+
+// anyHost says whether an address leaves the host out, or says "any".
+func anyHost(addr string) bool {
+	host, _, err := net.SplitHostPort(addr)
+	ip := net.ParseIP(host)
+	return err == nil && (host == "" || ip != nil && ip.IsUnspecified())
+}
+
+// isOwn says whether an address is that of this node, which listens at own: the same port of
+// an address that this host has.
+func isOwn(addr, own string) bool {
+	host, port, err := net.SplitHostPort(addr)
+	_, ownPort, ownErr := net.SplitHostPort(own)
+	if err != nil || ownErr != nil || port != ownPort {
+		return false
+	}
+	if addr == own {
+		return true
+	}
+	here, _ := net.InterfaceAddrs()
+	return slices.ContainsFunc(here, func(a net.Addr) bool {
+		n, ok := a.(*net.IPNet)
+		return ok && !n.IP.IsLoopback() && n.IP.Equal(net.ParseIP(host))
+	})
+}
+
+// Join makes this node a member, and says what the cluster's third vote is; empty:
+// it is not known yet.
+func (m *Members) Join(ctx context.Context, addr, text string) (ha.Mode, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.identity != nil {
+		return "", api.Errorf(api.Conflict, "join through %s: this node is already in cluster %s", addr, m.record.Identity.ClusterName).
+			WithHint("To leave that cluster, use `vmctl cluster leave`.")
+	}
+	if m.addr == "" {
+		return "", api.Errorf(api.Conflict, "join through %s: this agent does not listen for a peer", addr).
+			WithHint("Start the agent with --listen ADDR:PORT.")
+	}
+	if isOwn(addr, m.addr) {
+		return "", api.Errorf(api.Unreachable, "join through %s: that is the address of this node itself", addr).
+			WithHint("Give the address of the other node, where the token is from.")
+	}
+	token, err := transport.ParseToken(text, transport.JoinToken)
+	if err != nil {
+		return "", api.Errorf(api.Usage, "%v", err)
+	}
+	id, extraBytes, err := transport.Join(ctx, addr, token, m.self, m.addr)
+	if err != nil {
+		return "", ConnectError(err, "Check that the agent there runs, that `listen` is set in its /etc/vmctl/vmctl.yaml, and that the port is open.", "Get a token with `vmctl cluster token` on the node with that address.")
+	}
+	var extra joinExtra
+	if err := wire.Decode(extraBytes, &extra); err != nil {
+		return "", fmt.Errorf("read the members from %s: %w", addr, err)
+	}
+	for i := range extra.Members {
+		if extra.Members[i].Name != m.self {
+			extra.Members[i].Addr = keepReachable(extra.Members[i].Addr, addr)
+		}
+	}
+	return extra.Mode, m.save(Cluster{Identity: id.Sealed, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins})
+}
+
+// Meet keeps another address of the peer if it answers there.
+func (m *Members) Meet(ctx context.Context, addr string) error {
+	record, id := m.Current()
+	peerNode, ok := record.PeerOf(m.self)
+	if id == nil || !ok {
+		return api.Errorf(api.Conflict, "look for the peer at %s: this node has none", addr)
+	}
+	conn, err := id.Dial(ctx, transport.Remote{Name: peerNode.Name, Addr: addr}, PurposeRecords, "", wire.Options{})
+	if err != nil {
+		return api.Errorf(api.Conflict, "join through %s: this node is already in cluster %s, and its peer %s does not answer there: %v", addr, record.Identity.ClusterName, peerNode.Name, err).
+			WithHint("Give the address at which %s listens. To leave the cluster, use `vmctl cluster leave`.", peerNode.Name)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	record = m.record
+	record.Members = slices.Clone(record.Members)
+	for i := range record.Members {
+		if record.Members[i].Name == peerNode.Name {
+			record.Members[i].Addr = addr
+		}
+	}
+	return errors.Join(conn.Close(), m.save(record))
+}
+
+// keepReachable prefers the address a node was just reached at over one that
+// says "any".
+func keepReachable(told, used string) string {
+	if _, _, err := net.SplitHostPort(told); err != nil || anyHost(told) {
+		return used
+	}
+	return told
+}
+
+// ConnectError gives a failed connection the code users see, and says what to do
+// about one that nobody answers, or that another than the token's maker does.
+func ConnectError(err error, silent, stranger string) error {
+	var refused *wire.Refused
+	switch {
+	case errors.As(err, &refused):
+		return &api.Error{Code: api.ParseCode(refused.Code), Message: err.Error()}
+	case errors.Is(err, transport.ErrStranger), errors.Is(err, transport.ErrToken):
+		return &api.Error{Code: api.Unsafe, Message: err.Error(), Hint: stranger}
+	case errors.Is(err, transport.ErrMute):
+		return &api.Error{Code: api.Unreachable, Message: err.Error(),
+			Hint: "If the agent there runs, give the network cards of both hosts the MTU of the switch between them, mostly 1500: `ip link set dev eno1 mtu 1500`, and the same in the network's configuration."}
+	case errors.Is(err, transport.ErrUnreachable):
+		return &api.Error{Code: api.Unreachable, Message: err.Error(), Hint: silent}
+	}
+	return err
+}

@@ -1,0 +1,268 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/google/uuid"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/lease"
+	"vmctl/node/records"
+	"vmctl/node/transport"
+	"vmctl/snapshot/wire"
+	"vmctl/store"
+)
+
+var nameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$`)
+
+// ValidName says whether a node or a cluster can have the name.
+func ValidName(name string) bool { return nameForm.MatchString(name) }
+
+// Members holds the cluster this node is in. Its record is replaced whole
+// under the lock and durable before it is used.
+type Members struct {
+	db   *store.DB
+	self string
+	addr string // advertised
+
+	mu       sync.Mutex
+	record   Cluster
+	identity *transport.Identity // nil: in no cluster
+	lost     bool                // the peer did not answer at its address when it was dialled last
+}
+
+// NewMembers is of a node that is reached at addr; Load reads what is stored.
+func NewMembers(db *store.DB, self, addr string) *Members {
+	return &Members{db: db, self: self, addr: addr}
+}
+
+// NoCluster is the API's answer where a cluster is needed for what was asked.
+func NoCluster(what string) error {
+	return api.Errorf(api.Conflict, "%s: this node is not in a cluster", what).
+		WithHint("Run `vmctl cluster init NAME` or `vmctl cluster join ADDR:PORT --token TOKEN` on this node.")
+}
+
+// Load reads the stored cluster.
+func (m *Members) Load() error {
+	var row store.Row[Cluster]
+	err := m.db.View(func(tx *store.Tx) (err error) {
+		row, err = Clusters.Get(tx, store.Only)
+		return err
+	})
+	if errors.Is(err, store.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("load the cluster: %w", err)
+	}
+	m.record = row.Value
+	if m.identity, err = transport.Open(row.Value.Identity); err != nil {
+		return err
+	}
+	return m.Moved(m.self, m.addr, nil)
+}
+
+// save makes record durable, then current. The lock must be held.
+func (m *Members) save(record Cluster) error {
+	identity, err := transport.Open(record.Identity)
+	if err != nil {
+		return err
+	}
+	err = m.db.Update(func(tx *store.Tx) error {
+		_, err := Clusters.Put(tx, store.Only, record)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("store the cluster: %w", err)
+	}
+	m.record, m.identity = record, identity
+	return nil
+}
+
+func (m *Members) Current() (Cluster, *transport.Identity) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.record, m.identity
+}
+
+// Identity is the node's own, nil while it is in no cluster.
+func (m *Members) Identity() *transport.Identity {
+	_, id := m.Current()
+	return id
+}
+
+// Peer is the other node, if there is one.
+func (m *Members) Peer() (Member, bool) {
+	record, id := m.Current()
+	if id == nil {
+		return Member{}, false
+	}
+	return record.PeerOf(m.self)
+}
+
+func (r Cluster) PeerOf(self string) (Member, bool) {
+	for _, member := range r.Members {
+		if member.Name != self {
+			return member, true
+		}
+	}
+	return Member{}, false
+}
+
+// Moved keeps a member's address if what it says of it has changed. from is where it
+// was just reached. One that leaves its host out says nothing new when its host gets
+// another address: it is where it comes from once nobody answers at the old one.
+func (m *Members) Moved(name, told string, from net.Addr) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	i := slices.IndexFunc(m.record.Members, func(member Member) bool { return member.Name == name })
+	if i < 0 || told == "" {
+		return nil
+	}
+	if was := m.record.Members[i]; was.Told == told && !(m.lost && from != nil && anyHost(told) && was.Addr != seenAddr(told, from)) {
+		return nil
+	}
+	record := m.record
+	record.Members = slices.Clone(record.Members)
+	member := &record.Members[i]
+	known := member.Told != ""
+	member.Told = told
+	// One that leaves its host out, and has not said so before, is where it was found.
+	if addr := told; from == nil || !anyHost(told) {
+		member.Addr = addr
+	} else if known {
+		member.Addr = seenAddr(told, from)
+	}
+	return m.save(record)
+}
+
+// Member refuses nodes that are not in the cluster now.
+func (m *Members) Member(node string) error {
+	record, _ := m.Current()
+	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == node }) {
+		return fmt.Errorf("node %q has left this cluster: %w", node, transport.ErrStranger)
+	}
+	return nil
+}
+
+// Dial connects to the peer for a purpose.
+func (m *Members) Dial(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
+	to, ok := m.Peer()
+	if !ok {
+		return nil, api.Errorf(api.Unreachable, "this node has no peer")
+	}
+	conn, err := m.Identity().Dial(ctx, transport.Remote{Name: to.Name, Addr: to.Addr}, purpose, guest, opts)
+	var refused *wire.Refused
+	m.mu.Lock()
+	m.lost = err != nil && !errors.As(err, &refused)
+	m.mu.Unlock()
+	return conn, err
+}
+
+func (m *Members) Found(name string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.identity != nil {
+		return api.Errorf(api.Conflict, "create cluster %s: this node is already in cluster %s", name, m.record.Identity.ClusterName).
+			WithHint("To leave that cluster, use `vmctl cluster leave`.")
+	}
+	if !ValidName(name) {
+		return api.Errorf(api.Usage, "cluster name %q: use lower-case letters, digits, '-' and '.', 63 at most", name)
+	}
+	if m.addr == "" {
+		return api.Errorf(api.Conflict, "create cluster %s: this agent does not listen for a peer", name).
+			WithHint("Start the agent with --listen ADDR:PORT.")
+	}
+	id, err := transport.Found(uuid.NewString(), name, m.self)
+	if err != nil {
+		return err
+	}
+	return m.save(Cluster{Identity: id.Sealed, Members: []Member{{Name: m.self, Addr: m.addr, Told: m.addr}}})
+}
+
+// Witness finds the witness with an id.
+func (r Cluster) Witness(id ha.NodeID) (Witness, bool) {
+	for _, w := range r.Witnesses {
+		if w.ID == string(id) {
+			return w, true
+		}
+	}
+	return Witness{}, false
+}
+
+// Named has a text of the lease core name witnesses as people do. Their ids come from
+// their keys.
+func (m *Members) Named(text string) string {
+	record, _ := m.Current()
+	for _, w := range record.Witnesses {
+		if w.Name != "" {
+			text = strings.ReplaceAll(text, w.ID, w.Name)
+		}
+	}
+	return text
+}
+
+// AddWitnesses keeps what the peer, or an enrolment, told of witnesses.
+func (m *Members) AddWitnesses(told []Witness) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	record := m.record
+	record.Witnesses = slices.Clone(record.Witnesses)
+	changed := false
+	for _, w := range told {
+		i := slices.IndexFunc(record.Witnesses, func(known Witness) bool { return known.ID == w.ID })
+		if i >= 0 && record.Witnesses[i].Addr == w.Addr {
+			continue
+		}
+		if i >= 0 {
+			record.Witnesses = slices.Delete(record.Witnesses, i, i+1)
+		}
+		record.Witnesses, changed = append(record.Witnesses, w), true
+	}
+	if !changed || m.identity == nil {
+		return nil
+	}
+	return m.save(record)
+}
+
+// DialVoter connects to the peer or a witness for the lease protocol.
+func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, error) {
+	record, id := m.Current()
+	if id == nil {
+		return nil, transport.ErrNoCluster
+	}
+	if w, ok := record.Witness(to); ok {
+		return id.Dial(ctx, transport.Remote{Addr: w.Addr, Fingerprint: w.Fingerprint}, lease.Purpose, "", lease.WitnessOptions())
+	}
+	if other, ok := record.PeerOf(m.self); ok && other.Name == string(to) {
+		return id.Dial(ctx, transport.Remote{Name: other.Name, Addr: other.Addr}, lease.Purpose, "", lease.Options())
+	}
+	return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
+}
+
+// Leave forgets the cluster and the guests of its other node, durably and at once.
+func (m *Members) Leave(alone ha.Cluster, theirs []string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	err := m.db.Update(func(tx *store.Tx) error {
+		_, err := records.Shared.Put(tx, store.Only, alone)
+		err = errors.Join(err, Clusters.Remove(tx, store.Only))
+		for _, id := range theirs {
+			err = errors.Join(err, records.Guests.Remove(tx, id), records.Leases.Remove(tx, id), records.Ends.Remove(tx, id), records.Verifications.Remove(tx, id))
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("forget the cluster: %w", err)
+	}
+	m.record, m.identity = Cluster{}, nil
+	return nil
+}

@@ -1,0 +1,60 @@
+package cluster
+
+import (
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/node/transport"
+	"vmctl/store"
+)
+
+// TestSettingsTravel: the last word stands on both nodes, a removal too, also against a clock that was ahead.
+func TestSettingsTravel(t *testing.T) {
+	node := func() (*Exchange, records.Settings[int]) {
+		log := slog.New(slog.DiscardHandler)
+		db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: log})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { db.Close() })
+		x := NewExchange(db, NewMembers(db, "a", ""), log)
+		x.Self, x.Tell = func() Info { return Info{} }, func() (State, map[string][]records.Kept) { return State{}, nil }
+		x.members.identity = &transport.Identity{}
+		return x, records.Settings[int]{DB: db, Kind: "k", Share: func() {}}
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	a, onA := node()
+	b, onB := node()
+	both := func(want string) {
+		t.Helper()
+		for _, way := range [][2]*Exchange{{a, b}, {b, a}} {
+			said, err := way[0].collect()
+			must(err)
+			must(way[1].Learn(said))
+			must(way[1].Learn(Knowledge{})) // as the released version says it
+		}
+		for _, s := range []records.Settings[int]{onA, onB} {
+			if all, err := s.All(); err != nil || fmt.Sprint(all) != want {
+				t.Errorf("%v, %v; want %s", all, err, want)
+			}
+		}
+	}
+	must(onA.Set("x", new(1)))
+	must(onB.Set("y", new(2)))
+	must(records.Settings[int]{DB: onA.DB, Kind: "k"}.Set("own", new(3)))
+	both("map[x:1 y:2]")
+	must(a.Learn(Knowledge{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
+	both("map[x:1 y:4]")
+	must(onB.Set("x", nil))
+	must(onB.Set("y", new(5)))
+	both("map[y:5]")
+}

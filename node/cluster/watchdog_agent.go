@@ -1,0 +1,239 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"sync"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/task"
+	"vmctl/vm/guard"
+	"vmctl/vm/watchdog"
+)
+
+const (
+	// keeperAgain is the wait before the next try to reach or start the keeper.
+	keeperAgain = 500 * time.Millisecond
+	// keeperLook is how often it is asked how it is.
+	keeperLook = time.Second
+	// ShortestLease is what a device with a timeout of 1 s needs. With less no device is armed.
+	ShortestLease = 1500 * time.Millisecond
+	// keeperStarts is how long a keeper may take until it answers.
+	keeperStarts = 5 * time.Second
+)
+
+// Agent is the agent's end of the host's watchdog: a process of its own feeds the
+// device, here it is started, told which guards to look after, and asked how it is.
+type Agent struct {
+	config  Config
+	session guard.Session
+
+	mu     sync.Mutex
+	guards map[string]string // configuration files by the ids of their launches
+	needs  time.Duration     // the shortest lease that the keeper has found; 0: none yet
+	kick   chan struct{}     // capacity 1
+}
+
+// Config says which device is fed, and how.
+type Config struct {
+	Device  string // empty: none
+	Socket  string // of its keeper
+	LogPath string
+	Program string // vmctl
+	Alarm   func(on bool, text string)
+	Lease   func() time.Duration // how long one lasts
+	Log     *slog.Logger
+}
+
+// New looks after no guard before Cover.
+func New(config Config) *Agent {
+	return &Agent{config: config, guards: map[string]string{}, kick: make(chan struct{}, 1)}
+}
+
+// Cover has a guard looked after until the returned function is called. The keeper
+// goes on by itself until the guest is gone.
+func (a *Agent) Cover(l guard.Launch) (uncover func()) {
+	a.mu.Lock()
+	a.guards[l.ID] = l.ConfigPath
+	a.mu.Unlock()
+	select {
+	case a.kick <- struct{}{}:
+	default:
+	}
+	return func() {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		delete(a.guards, l.ID)
+	}
+}
+
+// Device is the watchdog that may reset this host: the configured one, or that of a keeper
+// which an agent with another configuration has left with its guests. Empty: there is none.
+func (a *Agent) Device(ctx context.Context) string {
+	if a.config.Device != "" {
+		return a.config.Device
+	}
+	return a.inherited(ctx).Device
+}
+
+// inherited returns the state of a keeper that an earlier agent has left with its guests, if any.
+func (a *Agent) inherited(ctx context.Context) watchdog.State {
+	client, err := watchdog.Dial(ctx, a.config.Socket)
+	if err != nil {
+		return watchdog.State{}
+	}
+	defer client.Close()
+	if state, err := client.State(ctx); err == nil && (state.Guests > 0 || state.Armed) {
+		return state
+	}
+	return watchdog.State{}
+}
+
+// ShortestLease returns the lease that the device needs to reset the host in time,
+// or 0 without a device. It may rise when the device is armed for the first time.
+func (a *Agent) ShortestLease() time.Duration {
+	if a.config.Device == "" { // an inherited keeper is told of no shorter lease, and would reset a healthy host
+		return seconds(a.inherited(context.Background()).ShortestLeaseSeconds)
+	}
+	declared := watchdog.ShortestLease(watchdog.Look(a.config.Device).MinTimeout, ha.DefaultTiming().Stop)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return max(a.needs, declared)
+}
+
+func seconds(s float64) time.Duration {
+	return time.Duration(s * float64(time.Second)).Round(time.Millisecond)
+}
+
+func (a *Agent) covered() map[string]string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return maps.Clone(a.guards)
+}
+
+// Run keeps a keeper there until ctx ends; it goes on without this agent.
+func (a *Agent) Run(ctx context.Context) {
+	if a.config.Device == "" {
+		return
+	}
+	for ctx.Err() == nil {
+		if lease := a.config.Lease(); lease < ShortestLease {
+			a.config.Alarm(true, fmt.Sprintf("the watchdog %s is not active: it needs leases of at least %v, and they last %v (see `vmctl ha timing`). Guests run without it",
+				a.config.Device, ShortestLease, lease))
+			task.Pause(ctx, keeperAgain)
+			continue
+		}
+		client, err := a.reach(ctx)
+		if err != nil {
+			if ctx.Err() == nil {
+				a.config.Alarm(true, fmt.Sprintf("the watchdog %s is not active: %v. Guests run without it", a.config.Device, err))
+				task.Pause(ctx, keeperAgain)
+			}
+			continue
+		}
+		if err := a.tend(ctx, client); err != nil && ctx.Err() == nil {
+			a.config.Log.Warn("the process that feeds the watchdog is lost; starting another one", "error", err)
+		}
+		_ = client.Close()
+	}
+}
+
+// reach connects to the keeper, and starts it if there is none.
+func (a *Agent) reach(ctx context.Context) (*watchdog.Client, error) {
+	if client, err := watchdog.Dial(ctx, a.config.Socket); err == nil {
+		return client, nil
+	}
+	gone, err := a.session.Run(a.config.LogPath, a.config.Program, "watchdog", a.config.Device, a.config.Socket)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, keeperStarts)
+	defer cancel()
+	for {
+		client, err := watchdog.Dial(ctx, a.config.Socket)
+		if err == nil {
+			return client, nil
+		}
+		select {
+		case <-gone:
+			return nil, fmt.Errorf("the process that feeds it has stopped; see %s", a.config.LogPath)
+		case <-ctx.Done():
+			return nil, err
+		case <-time.After(5 * time.Millisecond):
+		}
+	}
+}
+
+// tend names guards to the keeper, each once, and asks it how it is.
+func (a *Agent) tend(ctx context.Context, client *watchdog.Client) error {
+	ticker := time.NewTicker(keeperLook)
+	defer ticker.Stop()
+	known := map[string]bool{}
+	for a.config.Lease() >= ShortestLease {
+		refused := ""
+		for id, config := range a.covered() {
+			if known[id] {
+				continue
+			}
+			state, err := client.Watch(ctx, config)
+			if err != nil {
+				return err
+			}
+			if known[id] = state.Refused == ""; !known[id] {
+				refused = state.Refused
+			}
+		}
+		state, err := client.SetLease(ctx, a.config.Lease())
+		if err != nil {
+			return err
+		}
+		a.mu.Lock()
+		a.needs = max(a.needs, seconds(state.ShortestLeaseSeconds))
+		a.mu.Unlock()
+		text := a.wrong(state, refused)
+		a.config.Alarm(text != "", text)
+		select {
+		case <-a.kick:
+		case <-ticker.C:
+		case <-client.Gone():
+			return watchdog.ErrGone
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	return nil
+}
+
+// LeaseAdvice tells the user how to get leases of that length.
+func LeaseAdvice(lease time.Duration) string {
+	if lease > ha.LongestLease {
+		return "No lease lasts that long: use another device"
+	}
+	return fmt.Sprintf("Run `vmctl ha timing %v`", lease)
+}
+
+// wrong says what its user should know of the watchdog, or nothing.
+func (a *Agent) wrong(s watchdog.State, refused string) string {
+	_, missing := os.Stat(a.config.Device) // to open it would arm it
+	switch {
+	case missing != nil && !s.Armed:
+		return fmt.Sprintf("there is no watchdog %s (%v). Load its driver (see `vmctl doctor`). Guests run without it", a.config.Device, missing)
+	case s.Device != a.config.Device:
+		return fmt.Sprintf("vmctl still uses the watchdog %s, not %s, until the guests that started with it have stopped", s.Device, a.config.Device)
+	case s.Failure != "":
+		return fmt.Sprintf("the watchdog %s does not work: %s. Guests run without it", a.config.Device, s.Failure)
+	case refused != "":
+		return fmt.Sprintf("one guest runs without the watchdog: %s", refused)
+	case a.config.Lease() < a.ShortestLease():
+		return fmt.Sprintf("the watchdog %s would reset this host too late for a safe failover: its shortest timeout needs leases of at least %v, and they last %v. %s",
+			a.config.Device, a.ShortestLease(), a.config.Lease(), LeaseAdvice(a.ShortestLease()))
+	case s.LateSeconds > 0: // the keeper is of an earlier vmctl
+		return fmt.Sprintf("the watchdog %s has a shortest timeout of %.0f s: it would reset this host %.2f s too late for a safe takeover, until the guests that started with the earlier vmctl have stopped and the agent was restarted",
+			a.config.Device, s.TimeoutSeconds, s.LateSeconds)
+	}
+	return ""
+}

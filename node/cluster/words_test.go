@@ -1,0 +1,33 @@
+package cluster
+
+import (
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/vm"
+	"vmctl/vm/cloudinit"
+)
+
+// TestAnOlderPeersWords: a node of the last release neither gets a replica of a guest whose spec it
+// does not know whole, nor does what it has kept of that spec stand once it is upgraded.
+func TestAnOlderPeersWords(t *testing.T) {
+	spec := vm.Spec{Name: "web", CloudInit: new(cloudinit.CloudInit)}
+	if err := (Info{}).Understands(spec); err == nil {
+		t.Error("the last release knows cloud_init")
+	}
+	if err := (Info{Words: vm.Additions}).Understands(spec); err != nil {
+		t.Error(err)
+	}
+	if err := (Info{}).Understands(vm.Spec{Name: "web"}); err != nil {
+		t.Error(err)
+	}
+	ours := records.Guest{Spec: spec, Epoch: 3, Version: 7}
+	theirs := ours
+	theirs.Spec.CloudInit = nil
+	if !ours.NewerThan(theirs) || theirs.NewerThan(ours) || ours.NewerThan(ours) {
+		t.Error("of one version, that with more words does not stand")
+	}
+	if theirs.Version++; !theirs.NewerThan(ours) {
+		t.Error("a later version does not stand")
+	}
+}

@@ -1,2 +1,0 @@
-// Package standing gathers the alarms of both nodes: all is well only if neither has one.
-package standing

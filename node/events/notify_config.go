@@ -1,0 +1,110 @@
+package events
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"path/filepath"
+	"time"
+)
+
+// Config lists the targets: "notify:" of the agent's config file. It has no
+// decoder of its own, so that the strictness of the file's holds for it too.
+type Config []Target
+
+// Target is one of webhook, mail, exec and syslog.
+type Target struct {
+	Webhook    string `yaml:"webhook"`     // URL, http or https
+	SecretFile string `yaml:"secret_file"` // of the webhook's signature; none: unsigned
+	CAFile     string `yaml:"ca_file"`     // PEM; trusted instead of the system's authorities
+
+	Mail   string `yaml:"mail"`   // addresses; SecretFile and CAFile are for the Server
+	From   string `yaml:"from"`   // empty: the first of them
+	Server string `yaml:"server"` // empty: this host
+	User   string `yaml:"user"`
+
+	Exec string `yaml:"exec"` // absolute path of a program
+
+	Syslog bool `yaml:"syslog"`
+
+	// Least is the severity below which plain events are not told: info (the
+	// default: everything), warning or alarm. Both ends of alarms always are.
+	Least string `yaml:"least"`
+
+	Timeout time.Duration `yaml:"timeout"` // of one delivery; 0: defaultTimeout
+}
+
+// Bounds of a delivery's time, and of the number of targets.
+const (
+	defaultTimeout = 10 * time.Second
+	maxTimeout     = 5 * time.Minute
+	mostTargets    = 32
+)
+
+// Check says what is wrong with c by itself; it opens no file.
+func (c Config) Check() error {
+	if len(c) > mostTargets {
+		return fmt.Errorf("notify: %d targets are too many; the maximum is %d", len(c), mostTargets)
+	}
+	for i, t := range c {
+		if err := t.check(); err != nil {
+			return fmt.Errorf("notify: target %d: %w", i+1, err)
+		}
+	}
+	return nil
+}
+
+func (t Target) check() error {
+	kinds := 0
+	for _, given := range []bool{t.Webhook != "", t.Mail != "", t.Exec != "", t.Syslog} {
+		if given {
+			kinds++
+		}
+	}
+	if kinds != 1 {
+		return errors.New("give exactly one of webhook, mail, exec and syslog")
+	}
+	if t.Timeout < 0 || t.Timeout > maxTimeout {
+		return fmt.Errorf("timeout %v: use up to %v", t.Timeout, maxTimeout)
+	}
+	if t.Least != "" && t.Least != NotifyInfo && t.Least != NotifyWarning && t.Least != NotifyAlarm {
+		return fmt.Errorf("least %q: use info, warning or alarm", t.Least)
+	}
+	if t.Mail == "" && t.From+t.Server+t.User != "" {
+		return errors.New("use from, server and user only with mail")
+	}
+	if t.Webhook+t.Mail == "" && (t.SecretFile != "" || t.CAFile != "") {
+		return errors.New("use secret_file and ca_file only with a webhook or mail")
+	}
+	if t.SecretFile != "" && !filepath.IsAbs(t.SecretFile) { // it may be the secret itself
+		return errors.New("secret_file is not an absolute path: name the file that has the secret")
+	}
+	for _, path := range []string{t.CAFile, t.Exec} {
+		if path != "" && !filepath.IsAbs(path) {
+			return fmt.Errorf("%q is not an absolute path", path)
+		}
+	}
+	if t.Mail != "" {
+		_, err := parseMail(t)
+		return err
+	}
+	if t.Webhook == "" {
+		return nil
+	}
+	// The URL is not repeated: many have a secret in them.
+	target, err := url.Parse(t.Webhook)
+	if err != nil || target.Scheme != "http" && target.Scheme != "https" || target.Hostname() == "" {
+		return errors.New("webhook: give an absolute URL that begins with https:// or http://")
+	}
+	if target.Scheme == "http" && t.CAFile != "" {
+		return errors.New("ca_file needs a webhook with https://")
+	}
+	return nil
+}
+
+func (t Target) timeout() time.Duration {
+	if t.Timeout == 0 {
+		return defaultTimeout
+	}
+	return t.Timeout
+}

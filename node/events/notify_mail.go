@@ -1,0 +1,203 @@
+package events
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"mime"
+	"mime/quotedprintable"
+	"net"
+	"net/mail"
+	"net/smtp"
+	"net/textproto"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"time"
+)
+
+// mailer hands deliveries to a mail server.
+type mailer struct {
+	Target
+	to     []*mail.Address
+	from   *mail.Address
+	server *url.URL
+	tls    *tls.Config
+}
+
+func parseMail(t Target) (m *mailer, err error) {
+	m = &mailer{Target: t}
+	if m.to, err = mail.ParseAddressList(t.Mail); err != nil || len(m.to) == 0 {
+		return nil, fmt.Errorf("mail %q: give addresses such as root@localhost, with commas between them", t.Mail)
+	}
+	if m.from, err = mail.ParseAddress(cmp.Or(t.From, m.to[0].String())); err != nil {
+		return nil, fmt.Errorf("from %q: give one address", t.From)
+	}
+	m.server, err = url.Parse(cmp.Or(t.Server, "smtp://localhost"))
+	if err != nil || m.server.Scheme != "smtp" && m.server.Scheme != "smtps" || m.server.Hostname() == "" || m.server.User != nil {
+		return nil, errors.New("server: use smtp://HOST:PORT, or smtps://HOST for TLS from the first byte")
+	}
+	if m.server.Scheme == "smtp" && m.server.Port() == "465" {
+		return nil, errors.New("server: port 465 has TLS from the first byte: write smtps://")
+	}
+	if (t.User == "") != (t.SecretFile == "") {
+		return nil, errors.New("give user and secret_file, which has the password, or neither")
+	}
+	return m, nil
+}
+
+func newMailer(t Target) (*mailer, error) {
+	m, err := parseMail(t)
+	if err == nil {
+		m.tls, err = trusting(t.CAFile)
+	}
+	if err != nil {
+		return nil, err
+	}
+	m.tls.ServerName = m.server.Hostname()
+	_, err = readSecret(t.SecretFile)
+	return m, err
+}
+
+func (m *mailer) name() string { return "mail " + m.Mail }
+
+func (m *mailer) send(ctx context.Context, d Delivery) error {
+	ctx, cancel := context.WithTimeout(ctx, m.timeout())
+	defer cancel()
+	port := cmp.Or(m.server.Port(), map[string]string{"smtp": "25", "smtps": "465"}[m.server.Scheme])
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(m.server.Hostname(), port))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	c, err := m.greet(conn)
+	if err == nil {
+		err = m.hand(c, d)
+	}
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("%s does not answer within %v", m.server.Host, m.timeout())
+	}
+	return err
+}
+
+func (m *mailer) greet(conn net.Conn) (*smtp.Client, error) {
+	local := conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback() && m.CAFile == "" // its certificate is of another name
+	if m.server.Scheme == "smtps" {
+		conn = tls.Client(conn, m.tls)
+	}
+	c, err := smtp.NewClient(conn, m.server.Hostname())
+	if err != nil {
+		return nil, err
+	}
+	if err := c.Hello(greeting(conn.LocalAddr().(*net.TCPAddr).IP)); err != nil {
+		return nil, err
+	}
+	if offered, _ := c.Extension("STARTTLS"); m.server.Scheme == "smtp" && !local && (offered || m.User+m.CAFile != "") {
+		if err := c.StartTLS(m.tls); err != nil {
+			return nil, fmt.Errorf("begin TLS: %w", err)
+		}
+	}
+	password, err := readSecret(m.SecretFile)
+	if err != nil || m.User == "" {
+		return c, err
+	}
+	return c, c.Auth(&login{m.User, string(password)})
+}
+
+// greeting is this host's name if that has a domain, or else its address: strict servers take nothing else.
+func greeting(own net.IP) string {
+	switch name, _ := os.Hostname(); {
+	case strings.Contains(name, "."):
+		return name
+	case own.To4() == nil:
+		return "[IPv6:" + own.String() + "]"
+	}
+	return "[" + own.String() + "]"
+}
+
+// login is PLAIN, or LOGIN for servers that lack it, as Microsoft's do.
+type login []string
+
+func (l *login) Start(server *smtp.ServerInfo) (string, []byte, error) {
+	if slices.Contains(server.Auth, "PLAIN") {
+		return "PLAIN", []byte("\x00" + strings.Join(*l, "\x00")), nil
+	}
+	return "LOGIN", nil, nil
+}
+
+func (l *login) Next(_ []byte, more bool) (word []byte, err error) {
+	if more && len(*l) == 0 {
+		return nil, errors.New("the server asks for more than name and password")
+	}
+	if more {
+		word, *l = []byte((*l)[0]), (*l)[1:]
+	}
+	return word, nil
+}
+
+// hand sends to all whom the server takes. It is not sent again for the others: one full mailbox would hold up all alarms.
+func (m *mailer) hand(c *smtp.Client, d Delivery) error {
+	if err := c.Mail(m.from.Address); err != nil {
+		return err
+	}
+	var refused []error
+	for _, to := range m.to {
+		if err := c.Rcpt(to.Address); err != nil {
+			refused = append(refused, fmt.Errorf("%s: %w", to.Address, err))
+			if len(refused) == len(m.to) {
+				return errors.Join(refused...)
+			}
+		}
+	}
+	body, err := c.Data()
+	if err != nil {
+		return err
+	}
+	_, err = body.Write(m.letter(d))
+	if err = cmp.Or(err, body.Close()); err != nil && !forGood(err) {
+		return err
+	}
+	_ = c.Quit() // it has the letter
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w: %w", errRefused, errors.Join(append(refused, err)...))
+	case len(refused) > 0:
+		return fmt.Errorf("%w: %w", errPartly, errors.Join(refused...))
+	}
+	return nil
+}
+
+func forGood(err error) bool {
+	said, ok := errors.AsType[*textproto.Error](err)
+	return ok && said.Code >= 500
+}
+
+func (m *mailer) letter(d Delivery) []byte {
+	word := cmp.Or(map[State]string{On: "ALARM", Off: "over"}[d.State], d.Severity)
+	subject := strings.Join(strings.Fields(fmt.Sprintf("[%s] %s: %s %s", d.Node, word, d.Kind, d.VM)), " ")
+	var to []string
+	for _, one := range m.to {
+		to = append(to, one.String())
+	}
+	var letter bytes.Buffer
+	id := sha256.Sum256([]byte(d.Node + d.ID))
+	fmt.Fprintf(&letter, "From: %s\nTo: %s\nSubject: %s\nDate: %s\nMessage-ID: <%x%s>\nAuto-Submitted: auto-generated\n", m.from, strings.Join(to, ",\n "),
+		mime.QEncoding.Encode("utf-8", subject), time.Now().Format(time.RFC1123Z), id[:16], m.from.Address[strings.LastIndex(m.from.Address, "@"):])
+	letter.WriteString("MIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: quoted-printable\n\n")
+	text := quotedprintable.NewWriter(&letter)
+	fmt.Fprintf(text, "%s\n\nNode %s, %s.\n", d.Message, d.Node, d.Time)
+	if d.Repeated+d.Dropped > 0 {
+		fmt.Fprintf(text, "Not told before this one: %d equal events, and %d that were lost.\n", d.Repeated, d.Dropped)
+	}
+	if d.State == On {
+		fmt.Fprintf(text, "What to do: /usr/share/doc/vmctl/docs/alarms.md, under %s.\n", d.Kind)
+	}
+	_ = text.Close() // a buffer takes all
+	return letter.Bytes()
+}

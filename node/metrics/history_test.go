@@ -1,0 +1,117 @@
+package metrics
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"math"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"vmctl/node/api"
+)
+
+// source is a pair of hosts on which one guest takes half a processor.
+type source struct {
+	began time.Time
+	on    func(time.Duration) string // the node that has the guest
+	away  func(time.Duration) bool   // whether the other node is silent
+}
+
+func (s source) usage(node string) api.NodeUsage {
+	passed := time.Since(s.began)
+	u := api.NodeUsage{Node: node, Time: api.Time{Time: time.Now()}, Host: api.HostUsage{CPUs: 2, BusySeconds: passed.Seconds(), MemoryBytes: 100, AvailableBytes: 25}}
+	if s.on(passed) == node {
+		age := 0.5
+		u.Guests = []api.GuestUsage{{VM: "web", UUID: "1", CPUSeconds: passed.Seconds() / 2, ResidentBytes: 512 << 20, CheckpointAge: &age}}
+	}
+	return u
+}
+
+func (s source) Usage(context.Context) (api.NodeUsage, error) { return s.usage("a"), nil }
+
+func (s source) PeerUsage(context.Context) (api.NodeUsage, error) {
+	if s.away(time.Since(s.began)) {
+		return api.NodeUsage{}, errors.New("silent")
+	}
+	return s.usage("b"), nil
+}
+
+func keeper(t *testing.T) *Keeper {
+	t.Helper()
+	k := &Keeper{Path: filepath.Join(t.TempDir(), "history.db"), Log: slog.New(slog.DiscardHandler)}
+	t.Cleanup(k.close)
+	return k
+}
+
+// TestHistory: both nodes are looked at each minute, and the past is there also for the next
+// agent, thinned as it is asked for.
+func TestHistory(t *testing.T) {
+	k := keeper(t)
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		k.Source = source{
+			began: began,
+			on: func(passed time.Duration) string {
+				if passed > 60*time.Minute {
+					return "b"
+				}
+				return "a"
+			},
+			away: func(passed time.Duration) bool { return passed < 30*time.Minute },
+		}
+		told := 0
+		k.Told = func(api.Load) { told++ }
+		for range 2 { // the second is the next agent
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour+time.Second)
+			k.Run(ctx)
+			cancel()
+		}
+		if told != 120 {
+			t.Errorf("told %d times", told)
+		}
+		got, err := k.History(t.Context(), began, 4)
+		if err != nil || len(got.Points) != 4 {
+			t.Fatalf("%d points, %v", len(got.Points), err)
+		}
+		for i, want := range []struct {
+			hosts int
+			node  string
+		}{{1, "a"}, {2, "a"}, {2, "b"}, {2, "b"}} {
+			p := got.Points[i]
+			if len(p.Hosts) != want.hosts || len(p.Guests) != 1 {
+				t.Fatalf("point %d: %+v", i, p)
+			}
+			h, g := p.Hosts[0], p.Guests[0]
+			if h.Name != "a" || math.Abs(h.CPU-0.5) > 0.01 || h.Memory != 0.75 {
+				t.Errorf("point %d: host %+v", i, h)
+			}
+			if g.VM != "web" || g.Node != want.node || g.CPU != 0.5 || g.Memory != 512<<20 || g.MemoryUsed != nil || *g.CheckpointAge != 0.5 {
+				t.Errorf("point %d: guest %+v", i, g)
+			}
+		}
+		if got, err := k.History(t.Context(), began.Add(-24*time.Hour), 26*60); err != nil || len(got.Points) != 120 {
+			t.Errorf("a day has %d points, %v", len(got.Points), err)
+		}
+	})
+}
+
+// TestDamaged: a file that cannot be read costs the past, and nothing else.
+func TestDamaged(t *testing.T) {
+	k := keeper(t)
+	if err := os.WriteFile(k.Path, make([]byte, 64<<10), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := k.keep(time.Now(), api.Load{Hosts: []api.HostLoad{{Name: "a"}}}); err != nil {
+		t.Error(err)
+	}
+	if got, err := k.History(t.Context(), time.Now().Add(-time.Hour), 1); err != nil || len(got.Points) != 1 {
+		t.Errorf("%+v, %v", got, err)
+	}
+	if _, err := os.Stat(k.Path + ".damaged"); err != nil {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,129 @@
+package metrics
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"vmctl/ha/scheduler"
+)
+
+// Thresholds are "thresholds:" of the agent's config file. What is nil has its default.
+type Thresholds struct {
+	HostCPU        *float64       `yaml:"host-cpu"`        // percent of all processors
+	GuestMemory    *float64       `yaml:"guest-memory"`    // percent that a guest uses of its own
+	DiskFull       *time.Duration `yaml:"disk-full"`       // until the guests' disks have no room; 0: no alarm
+	CheckpointAge  *time.Duration `yaml:"checkpoint-age"`  // 0: no alarm
+	GuestCPU       *float64       `yaml:"guest-cpu"`       // percent of its own processors
+	MemoryPressure *float64       `yaml:"memory-pressure"` // percent of the time that something waits for memory
+	DiskLatency    *time.Duration `yaml:"disk-latency"`    // of a guest's requests; 0: no alarm
+	NetworkErrors  *float64       `yaml:"network-errors"`  // a minute; 0: no alarm
+	Temperature    *float64       `yaml:"temperature"`     // in degrees Celsius; 0: no alarm
+	BalanceCPU     *float64       `yaml:"balance-cpu"`     // percent of a host from which guests are to move
+	BalanceMemory  *float64       `yaml:"balance-memory"`
+	BalanceAfter   *time.Duration `yaml:"balance-after"` // the time whose mean load counts for that
+	Guests         []Guest        `yaml:"guests"`
+}
+
+// Guest has the thresholds of one guest that differ.
+type Guest struct {
+	VM            string         `yaml:"vm"`
+	CPU           *float64       `yaml:"cpu"`
+	DiskLatency   *time.Duration `yaml:"disk-latency"`
+	Memory        *float64       `yaml:"memory"`
+	CheckpointAge *time.Duration `yaml:"checkpoint-age"`
+}
+
+// Defaults.
+const (
+	hostCPU        = 90
+	guestMemory    = 95
+	diskFull       = 3 * 24 * time.Hour
+	guestCPU       = 100 // a guest is there to work
+	memoryPressure = 10
+	diskLatency    = time.Second / 2
+	networkErrors  = 10
+	temperature    = 90
+	balanceCPU     = 80
+	balanceMemory  = 90
+	balanceAfter   = 10 * time.Minute
+	intervals      = 5 // of checkpoints
+)
+
+// leastAge keeps an alarm from standing for every checkpoint that is left out.
+const leastAge = time.Second
+
+// Check says what is wrong with t by itself.
+func (t Thresholds) Check() error {
+	percents := map[string]*float64{"host-cpu": t.HostCPU, "guest-memory": t.GuestMemory, "guest-cpu": t.GuestCPU, "memory-pressure": t.MemoryPressure, "balance-cpu": t.BalanceCPU, "balance-memory": t.BalanceMemory}
+	times := map[string]*time.Duration{"disk-full": t.DiskFull, "checkpoint-age": t.CheckpointAge}
+	least := min(first(0, t.NetworkErrors), first(0, t.Temperature), float64(first(0, t.DiskLatency)))
+	seen := map[string]bool{}
+	for _, g := range t.Guests {
+		if g.VM == "" {
+			return fmt.Errorf("thresholds: one of guests has no vm: give its name")
+		}
+		if seen[g.VM] {
+			return fmt.Errorf("thresholds: guest %s is there twice", g.VM)
+		}
+		seen[g.VM], percents["cpu of "+g.VM], least = true, g.CPU, min(least, float64(first(0, g.DiskLatency)))
+		percents["memory of "+g.VM], times["checkpoint-age of "+g.VM] = g.Memory, g.CheckpointAge
+	}
+	if !(least >= 0) {
+		return fmt.Errorf("thresholds: disk-latency, network-errors and temperature: use more than 0, or 0 for no alarm")
+	}
+	if after := first(balanceAfter, t.BalanceAfter); after < time.Second || after > time.Hour {
+		return fmt.Errorf("thresholds: balance-after %v: use 1s to 1h", after)
+	}
+	// A number alone is seconds, and was not meant so here.
+	if full := first(0, t.DiskFull); full > 0 && full < 10*time.Minute {
+		return fmt.Errorf("thresholds: disk-full %v: it is the time until the disk is full; use 10m or more, such as 3d", full)
+	}
+	if latency := first(0, t.DiskLatency); latency >= time.Minute {
+		return fmt.Errorf("thresholds: disk-latency %v: use less than a minute, with its unit, such as 500ms", latency)
+	}
+	for name, percent := range percents {
+		if percent != nil && !(*percent >= 1 && *percent <= 100) {
+			return fmt.Errorf("thresholds: %s %v: use 1 to 100 percent; with 100 there is no alarm", name, *percent)
+		}
+	}
+	for name, span := range times {
+		if span != nil && (*span < 0 || *span > 0 && *span < leastAge) {
+			return fmt.Errorf("thresholds: %s %v: use %v or more, or 0 for no alarm", name, *span, leastAge)
+		}
+	}
+	return nil
+}
+
+func (t Thresholds) of(guest string) Guest {
+	for _, g := range t.Guests {
+		if g.VM == guest {
+			return g
+		}
+	}
+	return Guest{}
+}
+
+func first[T any](otherwise T, given ...*T) T {
+	for _, g := range given {
+		if g != nil {
+			return *g
+		}
+	}
+	return otherwise
+}
+
+// Late is the age from which the newest checkpoint of a guest is an alarm, if it wants one
+// each interval.
+func (t Thresholds) Late(guest string, interval time.Duration) time.Duration {
+	age := first(intervals*interval, t.of(guest).CheckpointAge, t.CheckpointAge)
+	if age == 0 {
+		return math.MaxInt64
+	}
+	return max(age, 2*interval)
+}
+
+// Balance is the load of a host from which guests are to leave it.
+func (t Thresholds) Balance() scheduler.Thresholds {
+	return scheduler.Thresholds{CPU: first(balanceCPU, t.BalanceCPU) / 100, Memory: first(balanceMemory, t.BalanceMemory) / 100, Window: first(balanceAfter, t.BalanceAfter)}
+}

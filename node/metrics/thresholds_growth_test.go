@@ -1,0 +1,17 @@
+package metrics
+
+import (
+	"testing"
+	"time"
+)
+
+// TestFullInCenturies is more than a Duration holds.
+func TestFullInCenturies(t *testing.T) {
+	var g growth
+	for i, now := 0, time.Now(); i < 12; i, now = i+1, now.Add(between) {
+		g.add(now, 0.1+float64(i)*1e-9)
+		if f := g.forecast(now); f.steady {
+			t.Fatalf("full in %v", f.left)
+		}
+	}
+}

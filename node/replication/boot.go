@@ -1,0 +1,110 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/node/transport"
+	"vmctl/snapshot/wire"
+	"vmctl/vm"
+)
+
+// ask opens a stream, which ends with ctx until it is open.
+func ask(ctx context.Context, conn *wire.Conn, request records.OpenRequest) (answer records.OpenAnswer, err error) {
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	err = transport.Ask(conn, request, &answer)
+	if !stop() || err != nil {
+		conn.Close()
+		return answer, errors.Join(err, ctx.Err())
+	}
+	return answer, nil
+}
+
+// compare has both nodes know the same of the guest. A node that does not know all words of its
+// spec gets no replica.
+func compare(ctx context.Context, s *Side) error {
+	if err := s.host.Peer.Compare(ctx); err != nil {
+		return err
+	}
+	return s.host.Peer.Said().Understands(s.guest.Spec())
+}
+
+// sendBoot gives the peer the boot files that it lacks.
+func (s *Side) sendBoot(ctx context.Context) error { return s.SendBoot(ctx, s.guest.Spec()) }
+
+// SendBoot does so for a spec that the guest is about to have.
+func (s *Side) SendBoot(ctx context.Context, spec vm.Spec) error {
+	files, err := bootFiles(spec, s.guest.Layout)
+	if err != nil || len(files)+len(spec.CDROMs) == 0 { // a CD that is not offered is removed there
+		return err
+	}
+	conn, err := s.host.Peer.Dial(ctx, records.PurposeBoot, s.guest.ID, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	var wanted records.BootWanted
+	if err := transport.Ask(conn, files, &wanted); err != nil {
+		return err
+	}
+	for _, name := range wanted.Names {
+		if err := sendFile(conn, filepath.Join(s.guest.Layout.Boot(), filepath.Base(name))); err != nil {
+			return fmt.Errorf("send %s: %w", name, err)
+		}
+	}
+	if len(wanted.Names) == 0 {
+		return nil
+	}
+	_, _, err = conn.Receive() // everything is in place
+	return err
+}
+
+func bootFiles(spec vm.Spec, layout vm.Layout) (files []records.BootFile, err error) {
+	for _, path := range slices.Compact(vm.CDs(spec, layout)) { // gigabytes, and known by their names
+		if info, err := os.Stat(path); err == nil {
+			files = append(files, records.BootFile{Name: info.Name(), Size: info.Size()})
+		}
+	}
+	for _, f := range []struct{ used, path string }{{spec.Kernel, layout.Kernel()}, {spec.Initrd, layout.Initrd()}} {
+		if f.used == "" {
+			continue
+		}
+		size, sum, err := records.SumFile(f.path)
+		if err != nil {
+			return nil, fmt.Errorf("read the guest's boot file: %w", err)
+		}
+		files = append(files, records.BootFile{Name: filepath.Base(f.path), Size: size, Sum: sum})
+	}
+	return files, nil
+}
+
+func sendFile(conn *wire.Conn, path string) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	part := make([]byte, records.BootPart)
+	for {
+		n, err := io.ReadFull(file, part)
+		if n > 0 {
+			if err := conn.Send(records.KindBootPart, part[:n]); err != nil {
+				return err
+			}
+		}
+		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+}

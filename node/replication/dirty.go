@@ -1,0 +1,68 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"vmctl/node/events"
+	"vmctl/node/state"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/snapshot/memory"
+	"vmctl/vm"
+)
+
+// alarmTracking stands from when a running tracker has failed until the guest's QEMU ends.
+const alarmTracking = "dirty-tracking-failed"
+
+// dirtyLogs keeps the one log of the guest's present QEMU, which checkpoints and snapshots share.
+type dirtyLogs struct {
+	mu      sync.Mutex
+	machine *vm.Machine
+	log     *memory.DirtyLog
+}
+
+func (s *Side) dirtyLog(m *state.Machine) *memory.DirtyLog {
+	d := &s.dirty
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.machine != m.Machine {
+		open := func() (memory.Tracker, error) { return m.TrackDirtyPages(s.guest.Layout.RAM()) }
+		d.machine, d.log = m.Machine, memory.NewDirtyLog(uint64(m.Spec().MemoryFile())/memory.PageSize, open, func(reason error) { s.trackingFailed(m, reason) })
+	}
+	return d.log
+}
+
+func (s *Side) trackingFailed(m *state.Machine, reason error) {
+	if errors.Is(reason, memory.ErrMissed) {
+		reason = errors.Join(reason, m.DistrustTracking())
+	}
+	name, why := s.guest.Name(), events.OneLine(reason.Error())
+	s.host.Journal.Record(events.Warning, "memory-compared", name, "every checkpoint hashes all memory of the guest from now on: "+why)
+	s.host.Alarms.Set(alarmTracking, name, true, fmt.Sprintf(
+		"dirty page tracking of %s has failed: %s. Checkpoints hash all of its memory, which repairs the replica and lengthens the pauses, until the guest is restarted or migrated. Take a new snapshot or backup if you rely on the memory of recent ones", name, why))
+}
+
+// screenOf returns what brings the memory of the guest's screen into its RAM file, or nil.
+func (s *Side) screenOf(m *state.Machine) func(context.Context) error {
+	if m.Spec().VideoMemory() == 0 {
+		return nil
+	}
+	log := s.dirtyLog(m)
+	written := func(offset int64) { log.Mark(memory.Run{First: uint64(offset) / memory.PageSize, Count: 1}) }
+	return func(ctx context.Context) error {
+		err := m.RefreshScreen(ctx, s.guest.Layout.RAM(), written)
+		if errors.Is(err, vm.ErrScreenHidden) {
+			return fmt.Errorf("%w: %w", checkpoint.ErrNotYet, err)
+		}
+		return err
+	}
+}
+
+func (s *Side) diskFiles() (paths []string) {
+	for _, d := range s.guest.Spec().Disks {
+		paths = append(paths, s.guest.Disk(d).Path)
+	}
+	return paths
+}

@@ -1,0 +1,180 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/vm"
+	"vmctl/vm/guard"
+	"vmctl/vm/qmp"
+	"vmctl/vm/qmp/qmptest"
+)
+
+// sized is a guest of this node, replica outdated, in a QEMU that says how large its
+// disks are, and makes them larger.
+type sized struct {
+	*side
+	m *state.Machine
+
+	qemu   sync.Mutex // of what follows
+	is     []int64
+	resize []int64 // what QEMU was asked for
+	fail   error
+}
+
+// noGuard is the guard of a machine that is only a monitor.
+type noGuard struct{ vm.Guard }
+
+func (noGuard) PID() int                                         { return 0 }
+func (noGuard) Done() <-chan struct{}                            { return nil }
+func (noGuard) Dead() <-chan struct{}                            { return nil }
+func (noGuard) Status(context.Context) (s guard.Status, _ error) { return s, nil }
+
+func newSized(t *testing.T, disks ...vm.Disk) *sized {
+	t.Helper()
+	s := &sized{side: newSide(t)}
+	s.test.Want(disks...)
+	s.guest.Change(func(s *state.State) {
+		s.Detached, s.Deadline, s.Record.Spec.Protection.Level = true, 1<<62, vm.ProtectNone
+	})
+	if err := os.MkdirAll(s.guest.Layout.Disks(), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, disk := range disks {
+		if err := os.WriteFile(s.guest.Layout.Disk(disk, false).Path, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		s.is = append(s.is, int64(vm.MiB))
+	}
+	server := qmptest.StartMachine(t, "running")
+	server.Handle("query-named-block-nodes", func(*qmptest.Call) (any, error) {
+		s.qemu.Lock()
+		defer s.qemu.Unlock()
+		var nodes []any
+		for i, size := range s.is {
+			nodes = append(nodes, map[string]any{"node-name": fmt.Sprintf("top%d", i), "image": map[string]any{"virtual-size": size}})
+		}
+		return nodes, nil
+	})
+	server.Handle("block_resize", func(call *qmptest.Call) (any, error) {
+		var args struct {
+			Node string `json:"node-name"`
+			Size int64
+		}
+		s.qemu.Lock()
+		defer s.qemu.Unlock()
+		if err := call.Decode(&args); err != nil || s.fail != nil {
+			return nil, errors.Join(err, s.fail)
+		}
+		var i int
+		_, err := fmt.Sscanf(args.Node, "top%d", &i)
+		s.is[i], s.resize = args.Size, append(s.resize, args.Size)
+		return nil, err
+	})
+	platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
+	platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) { return qmp.Dial(ctx, server.Path(), nil) }
+	s.m = &state.Machine{Machine: vm.Found(platform, s.guest.Spec(), s.guest.Layout, noGuard{}), Epoch: 1}
+	if err := s.m.Adopt(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = s.m.Machine.Close() })
+	s.guest.Change(func(now *state.State) { now.Machine = s.m })
+	return s
+}
+
+// set makes the first disk so large, and QEMU fail to make it larger.
+func (s *sized) set(size vm.Size, fail error) {
+	s.qemu.Lock()
+	defer s.qemu.Unlock()
+	s.is[0], s.fail = int64(size), fail
+}
+
+// TestSizesAgree: after whatever came between, the larger of what the spec says and
+// what the disk is stands, and nothing is made smaller.
+func TestSizesAgree(t *testing.T) {
+	outside := filepath.Join(t.TempDir(), "outside")
+	for name, test := range map[string]struct {
+		disk      vm.Disk
+		is        vm.Size
+		fail      error
+		spec, got vm.Size // afterwards
+	}{
+		"they agree":                {vm.Disk{Size: 2 * vm.MiB}, 2 * vm.MiB, nil, 2 * vm.MiB, 2 * vm.MiB},
+		"cut before the spec":       {vm.Disk{Size: 1 * vm.MiB}, 2 * vm.MiB, nil, 2 * vm.MiB, 2 * vm.MiB},
+		"a copy that had not grown": {vm.Disk{Size: 3 * vm.MiB}, 2 * vm.MiB, nil, 3 * vm.MiB, 3 * vm.MiB},
+		"QEMU refuses":              {vm.Disk{Size: 3 * vm.MiB}, 2 * vm.MiB, errors.New("no"), 3 * vm.MiB, 2 * vm.MiB},
+		"of an image":               {vm.Disk{Image: "/i"}, 2 * vm.MiB, nil, 0, 2 * vm.MiB},
+		"a file that exists":        {vm.Disk{Path: outside}, 2 * vm.MiB, nil, 0, 2 * vm.MiB},
+	} {
+		test.disk.Name, test.disk.Format = "d0", vm.FormatRaw
+		s := newSized(t, test.disk)
+		s.set(test.is, test.fail)
+		s.agreeOnSizes(t.Context(), s.m)
+		if got := s.guest.Spec().Disks[0].Size; got != test.spec || s.is[0] != int64(test.got) {
+			t.Errorf("%s: the spec says %v, want %v; the disk has %v, want %v", name, got, test.spec, vm.Size(s.is[0]), test.got)
+		}
+	}
+}
+
+// TestGrowsBetweenProtectors: what a user asks for is done by the goroutine that
+// protects the guest, and what cannot be done changes nothing.
+func TestGrowsBetweenProtectors(t *testing.T) {
+	s := newSized(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
+	old := s.guest.Spec().Disks
+	stop := task.Start(t.Context(), func(ctx context.Context) { s.Keep(ctx, s.m) })
+	if err := s.Grow(t.Context(), s.m, 0, int64(4*vm.MiB)); err != nil {
+		t.Fatal(err)
+	}
+	if s.guest.Spec().Disks[0].Size != 4*vm.MiB || s.is[0] != int64(4*vm.MiB) || old[0].Size != vm.MiB {
+		t.Errorf("the spec says %v, it was %v, the disk has %v", s.guest.Spec().Disks[0].Size, old[0].Size, vm.Size(s.is[0]))
+	}
+	if err := s.Grow(t.Context(), s.m, 0, int64(2*vm.MiB)); err == nil || len(s.resize) != 1 {
+		t.Errorf("a smaller disk: %v, QEMU was asked for %v", err, s.resize)
+	}
+	s.set(4*vm.MiB, errors.New("the file system says no"))
+	if err := s.Grow(t.Context(), s.m, 0, int64(8*vm.MiB)); err == nil || !strings.Contains(err.Error(), "says no") || s.guest.Spec().Disks[0].Size != 4*vm.MiB {
+		t.Errorf("QEMU refuses: %v, the spec says %v", err, s.guest.Spec().Disks[0].Size)
+	}
+	stop()
+	// Nobody takes it: it is withdrawn.
+	bound, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+	defer cancel()
+	if err := s.Grow(bound, s.m, 0, int64(8*vm.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.wish.asked.Load() != nil {
+		t.Errorf("nobody takes it: %v, left is %v", err, s.wish.asked.Load())
+	}
+}
+
+// An outdated replica comes before a larger disk: while it cannot be outdated QEMU
+// is not asked.
+func TestOutdatedBeforeItGrows(t *testing.T) {
+	s := newSized(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
+	s.guest.Change(func(s *state.State) { s.Detached = false }) // and no core answers
+	bound, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if err := s.growNow(bound, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resize) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {
+		t.Errorf("%v, QEMU was asked for %v", err, s.resize)
+	}
+}
+
+// TestGrowthAskedOfAnEarlierVersion: a peer that says nothing of growing would take
+// the request for an ordinary one, and refuse the larger disks for good.
+func TestGrowthAskedOfAnEarlierVersion(t *testing.T) {
+	s := newSide(t)
+	if err := s.GrowPeers(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "older version") {
+		t.Errorf("asked to grow: %v", err)
+	}
+	s.peer.said.Grows = true
+	if err := s.GrowPeers(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "nobody answers") {
+		t.Errorf("a peer that knows how is not asked: %v", err)
+	}
+}

@@ -1,0 +1,41 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"os"
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/vm"
+	"vmctl/vm/guard"
+)
+
+// TestArrivalIsOnRecordFirst: a QEMU that waits for a guest of which nothing can be stored
+// would be left for good.
+func TestArrivalIsOnRecordFirst(t *testing.T) {
+	for _, stored := range []bool{true, false} {
+		s, started := keeper(t, "b"), false
+		if err := os.MkdirAll(s.guest.Layout.Runtime, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		s.host.Runner.UsedDisks = func(string) []string { return nil }
+		s.host.Runner.Platform = vm.Platform{Launch: func(context.Context, guard.Launch) (vm.Guard, error) {
+			started = true
+			return nil, errors.New("no QEMU")
+		}}
+		if !stored {
+			if err := s.test.Host.DB.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		a := &arrival{memory: records.Arriving{Epoch: 1}, ready: make(chan error, 1), gone: make(chan struct{})}
+		s.Ahead().keepArrival(t.Context(), a)
+		if err := <-a.ready; err == nil || started != stored {
+			t.Errorf("can be stored: %v; a QEMU was started: %v, %v", stored, started, err)
+		}
+		if s.guest.Now().Place.Arriving != nil {
+			t.Error("a guest that does not come is on record")
+		}
+	}
+}

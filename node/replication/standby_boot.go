@@ -1,0 +1,117 @@
+package replication
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/node/transport"
+	"vmctl/snapshot/wire"
+	"vmctl/vm"
+)
+
+// Bounds of what is taken for boot files.
+const (
+	maxBootFile   = 1 << 30
+	bootFileLimit = 2 + vm.MostDrives
+)
+
+// serveBoot takes boot files from the guest's owner.
+func (h *StandbyHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+	conn.SetTimeouts(time.Minute, 10*time.Second)
+	var offered, missing []records.BootFile
+	var dir string
+	err := transport.Answer(conn, &offered, func() (any, error) {
+		s, err := h.find(hello)
+		if err != nil {
+			return nil, err
+		}
+		s.replica.Lock() // what is being discarded is not here
+		defer s.replica.Unlock()
+		if now := s.guest.Now(); now.Mine() || now.Record.Single || len(offered) > bootFileLimit {
+			return nil, refuse(api.Conflict, "this node does not need these boot files")
+		}
+		dir = s.guest.Layout.Boot()
+		var wanted records.BootWanted
+		var drives []vm.Drive
+		for _, f := range offered {
+			if drives = append(drives, vm.Drive{Copy: f.Name}); has(dir, f) {
+				continue
+			}
+			if vm.IsCopy(f.Name) {
+				if err := vm.Fits(dir, f.Size); err != nil {
+					return nil, refuse(api.Unsafe, "%v", err)
+				}
+			}
+			missing, wanted.Names = append(missing, f), append(wanted.Names, f.Name)
+		}
+		return wanted, vm.CdromSweep(dir, drives)
+	})
+	for i := 0; err == nil && i < len(missing); i++ {
+		err = receiveFile(conn, dir, missing[i])
+	}
+	if err == nil && len(missing) > 0 {
+		err = conn.Send(records.KindBootPart, []byte{})
+	}
+	if err != nil {
+		h.Runner.Log.Info("cannot receive the boot files of the guest", "vm", hello.Guest, "error", err)
+	}
+}
+
+func has(dir string, f records.BootFile) bool {
+	if vm.IsCopy(f.Name) {
+		return vm.Drive{Copy: f.Name}.In(dir) != ""
+	}
+	_, sum, err := records.SumFile(filepath.Join(dir, filepath.Base(f.Name)))
+	return err == nil && bytes.Equal(sum, f.Sum)
+}
+
+// receiveFile takes one file: whole and right, or not at all.
+func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
+	cd := vm.IsCopy(f.Name)
+	if f.Size < 0 || f.Size > vm.MostSize || f.Size > maxBootFile && !cd {
+		return fmt.Errorf("boot file %s of %d bytes is refused", f.Name, f.Size)
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	path := filepath.Join(dir, filepath.Base(f.Name))
+	file, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer os.Remove(path + ".new") // has another name by then, if all went well
+	defer file.Close()
+	hash := sha256.New()
+	for got := int64(0); got < f.Size; {
+		_, body, err := conn.Receive()
+		if err != nil {
+			return err
+		}
+		var part []byte
+		if err := wire.Decode(body, &part); err != nil {
+			return err
+		}
+		got += int64(len(part))
+		if len(part) == 0 || got > f.Size {
+			return fmt.Errorf("boot file %s: wrong length: %w", f.Name, wire.ErrMalformed)
+		}
+		hash.Write(part)
+		if _, err := file.Write(part); err != nil {
+			return err
+		}
+	}
+	if !cd && !bytes.Equal(hash.Sum(nil), f.Sum) {
+		return fmt.Errorf("boot file %s arrived damaged", f.Name)
+	}
+	if err := file.Sync(); err != nil {
+		return err
+	}
+	return os.Rename(path+".new", path)
+}

@@ -1,0 +1,40 @@
+package replication
+
+import (
+	"os"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/node/state"
+)
+
+// TestBootFilesOfAMoveThatEndedEarly: they go when the owner says so, and not under a standby.
+func TestBootFilesOfAMoveThatEndedEarly(t *testing.T) {
+	s := replicaOn(t)
+	if err := s.guest.WritePlace(func(p *records.Place) { *p = records.Place{} }); err != nil {
+		t.Fatal(err)
+	}
+	boot := s.guest.Layout.Boot()
+	if err := os.MkdirAll(boot, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range []struct {
+		name    string
+		single  bool
+		standby string
+		stay    bool
+	}{
+		{"the move is under way", false, api.StandbyOff, true},
+		{"a standby starts", true, api.StandbyStarting, true},
+		{"the move has ended", true, api.StandbyOff, false},
+	} {
+		s.guest.Change(func(s *state.State) {
+			s.Record.Single, s.Record.Epoch, s.Standby.State = step.single, s.Epoch, step.standby
+		})
+		s.discard()
+		if _, err := os.Stat(boot); (err == nil) != step.stay {
+			t.Errorf("%s: %v", step.name, err)
+		}
+	}
+}

@@ -1,0 +1,336 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/snapshot/durable"
+	"vmctl/snapshot/undo"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// A former owner's raw disks become the replica in place. Each block that the resync overwrites
+// is kept first, durably. Later writes are kept too, so that the replica and the kept blocks
+// still give the old disk, until the guest runs here again or the blocks reach their limit.
+
+const divergedSuffix = ".diverged"
+
+func (s *StandbySide) keptDir(epoch uint64) string {
+	return filepath.Join(s.guest.Layout.State, fmt.Sprintf("%s%d", keptPrefix, epoch))
+}
+
+// reusable returns the former owner's disks that can become the replica in place.
+func (s *StandbySide) reusable(place records.Place, request records.OpenRequest) (disks []records.DiskSize) {
+	for _, d := range request.Disks {
+		info, err := os.Lstat(s.replicaImage(d.Name))
+		if err != nil || info.Size() == 0 || info.Size() > d.Size {
+			continue
+		}
+		if d.Size = info.Size(); s.isReplicas(d, place.Replica) {
+			disks = append(disks, d)
+		}
+	}
+	return disks
+}
+
+// distrustUserFiles has everything compared if a reused disk is a path= file. Its user may have
+// changed it from another system while this host was down, and no seal shows that.
+func (s *StandbySide) distrustUserFiles(place records.Place, reused []records.DiskSize) error {
+	for _, d := range reused {
+		if _, ofUser := place.UserFile(d.Name); ofUser {
+			return s.guest.Ledger().Invalidate(fmt.Sprintf("disk %s is a path= file that was not sealed when the guest left", d.Name))
+		}
+	}
+	return nil
+}
+
+// keepInPlace moves all files but the reused disks into the kept directory, and creates an empty
+// log for each reused disk there. It can be repeated.
+func (s *StandbySide) keepInPlace(kept string, reused []records.DiskSize) error {
+	if err := (durable.Files{}).MakeDir(kept); err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(s.guest.Layout.Disks())
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		path := filepath.Join(s.guest.Layout.Disks(), entry.Name())
+		if slices.ContainsFunc(reused, func(d records.DiskSize) bool { return s.replicaDisk(d.Name) == path }) {
+			continue
+		}
+		if err := moveToDiverged(path, filepath.Join(kept, entry.Name())); err != nil {
+			return err
+		}
+	}
+	// The logs of an interrupted attempt are empty. That of a disk which is no longer reused would
+	// record the content of the disk's new replica.
+	logs, _ := filepath.Glob(filepath.Join(kept, "*"+divergedSuffix))
+	for _, log := range logs {
+		if err := os.Remove(log); err != nil {
+			return err
+		}
+	}
+	for _, d := range reused {
+		// An interrupted attempt may have linked the disk as diverged. Removing the diverged
+		// disks would then delete the replica.
+		if link := filepath.Join(kept, d.Name+movedMark+vm.FormatRaw); linkTarget(link) == s.replicaDisk(d.Name) {
+			if err := os.Remove(link); err != nil {
+				return err
+			}
+		}
+		if err := undo.CreateRetained(durable.Files{}, filepath.Join(kept, d.Name+divergedSuffix), d.Size); err != nil {
+			return err
+		}
+	}
+	return disk.SyncDirectory(s.guest.Layout.Disks())
+}
+
+// moveToDiverged moves a file into a directory of diverged disks. Each attempt creates the marker
+// and the links to relocated disks anew, so an interrupted attempt may have moved them already.
+func moveToDiverged(from, to string) error {
+	err := disk.Rename(from, to)
+	sameLink := linkTarget(from) != "" && linkTarget(from) == linkTarget(to)
+	if errors.Is(err, os.ErrExist) && (sameLink || filepath.Base(from) == wholeMark) {
+		return os.Remove(from)
+	}
+	return err
+}
+
+// linkTarget returns the target of a symbolic link, or "" if path is not a link.
+func linkTarget(path string) string {
+	target, _ := os.Readlink(path)
+	return target
+}
+
+// divergedLog returns the log that retains the old content of a replica's disk, or "".
+func (s *StandbySide) divergedLog(place records.Place, name string) string {
+	if place.Retained == nil {
+		return ""
+	}
+	path := filepath.Join(s.keptDir(place.Retained.Epoch), name+divergedSuffix)
+	if disk.Missing(path) {
+		return ""
+	}
+	return path
+}
+
+// isPrecious reports whether kept disks have acknowledged writes that the new owner lacks.
+func (s *StandbySide) isPrecious(epoch uint64) bool {
+	return disk.Missing(filepath.Join(s.keptDir(epoch), wholeMark))
+}
+
+// retentionLimit returns the size at which a log stops following the replica; 0: it must not.
+func (s *StandbySide) retentionLimit(r records.Retained, diskSize int64) int64 {
+	switch {
+	case !r.Resynced:
+		return 0
+	case s.isPrecious(r.Epoch):
+		return r.Diverged + max(diskSize/4, int64(vm.GiB))
+	}
+	return r.Diverged + int64(vm.GiB)
+}
+
+// retention returns how the replica retains the old content of its disks, or nil.
+func (s *StandbySide) retention(place records.Place) *checkpoint.Retention {
+	if place.Retained == nil {
+		return nil
+	}
+	r := *place.Retained
+	return &checkpoint.Retention{
+		Log: func(name string) string {
+			if rescued := filepath.Join(s.keptDir(r.Epoch), name+"."+vm.FormatRaw); !disk.Missing(rescued) {
+				return "" // the log belongs to the rescued image, not to the replica that took its place
+			}
+			return s.divergedLog(place, name)
+		},
+		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
+		Resynced: func(bytes int64) error {
+			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.BootID()
+			return s.guest.WritePlace(func(p *records.Place) {
+				if p.Retained != nil {
+					p.Retained = new(r)
+				}
+			})
+		},
+		Abandon: func(why error) error {
+			if now := s.guest.Now().Place.Retained; now != nil && !now.Resynced && s.isPrecious(now.Epoch) {
+				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or give them up with `vmctl vm kept %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
+			}
+			return s.endRetention(events.OneLine(why.Error()))
+		},
+	}
+}
+
+// checkRetention ends the retention if a reboot may have lost the tail of its logs.
+func (s *StandbySide) checkRetention(place records.Place, held *checkpoint.Replica) error {
+	if place.Retained == nil || !isFromEarlierBoot(*place.Retained) {
+		return nil
+	}
+	if !held.Content().Whole {
+		held.StopRetaining()
+		return s.endRetention("this host lost power while the replica was written to")
+	}
+	r := *place.Retained
+	r.BootID = vm.BootID()
+	return s.guest.WritePlace(func(p *records.Place) { p.Retained = &r })
+}
+
+func isFromEarlierBoot(r records.Retained) bool { return r.Resynced && r.BootID != vm.BootID() }
+
+// endRetention records that the kept blocks no longer follow the replica.
+func (s *StandbySide) endRetention(why string) error {
+	was := s.guest.Now().Place.Retained
+	if was == nil {
+		return nil
+	}
+	if err := s.guest.WritePlace(func(p *records.Place) { p.Retained = nil }); err != nil {
+		return err
+	}
+	s.retentionEnded(was, why)
+	return nil
+}
+
+func (s *StandbySide) retentionEnded(was *records.Retained, why string) {
+	if was == nil {
+		return
+	}
+	severity, name := events.Info, s.guest.Name()
+	if s.isPrecious(was.Epoch) {
+		severity = events.Warning
+	}
+	s.host.Journal.Record(severity, "kept-inexact", name, fmt.Sprintf(
+		"the kept blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks stay; an export takes all others from the current disks", name, was.Epoch, why))
+	s.host.Soon()
+}
+
+// spareDiverged turns a replica's image that is about to be deleted or shrunk back into the old
+// disk, if only the two together have acknowledged writes.
+func (s *StandbySide) spareDiverged(name string) error {
+	place := s.guest.Now().Place
+	log := s.divergedLog(place, name)
+	if log == "" {
+		return nil
+	}
+	image := strings.TrimSuffix(log, divergedSuffix) + "." + vm.FormatRaw
+	_, ofUser := place.UserFile(name)
+	if disk.Missing(image) {
+		removed := "the replica of disk " + name + " was removed"
+		if !s.isPrecious(place.Retained.Epoch) || ofUser {
+			return s.endRetention(removed)
+		}
+		switch err := disk.Rename(s.replicaImage(name), image); {
+		case err != nil && place.Retained.Resynced:
+			return s.endRetention(removed)
+		case err != nil: // only the image has the blocks that the resync has not reached
+			return fmt.Errorf("%w; export it with `vmctl vm kept %s --export %d --to DIR` on this node, then remove it with --rm", err, s.guest.Name(), place.Retained.Epoch)
+		}
+		delete(s.opened, s.replicaDisk(name))
+	}
+	file, err := os.OpenFile(image, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	blocks, err := undo.OpenDiverged(log)
+	if err != nil {
+		return err
+	}
+	defer blocks.Close()
+	if err := errors.Join(blocks.Apply(file), file.Sync()); err != nil {
+		return err
+	}
+	return os.Remove(log)
+}
+
+// spareUnwanted calls spareDiverged for the disks that are removed or have become smaller.
+func (s *StandbySide) spareUnwanted(wanted []records.DiskSize) error {
+	for _, d := range s.guest.Now().Place.Disks {
+		if slices.ContainsFunc(wanted, func(w records.DiskSize) bool { return w.Name == d.Name && w.Size >= d.Size }) {
+			continue
+		}
+		if err := s.spareDiverged(d.Name); err != nil {
+			return fmt.Errorf("keep the old content of disk %s: %w", d.Name, err)
+		}
+	}
+	return nil
+}
+
+// ExportKept writes a raw image of each disk that is kept as blocks into a directory. It returns
+// the new files, and whether they are exactly the old disks.
+func (s *StandbySide) ExportKept(ctx context.Context, k records.Kept, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
+	entries, err := os.ReadDir(k.Path)
+	if err != nil {
+		return nil, false, err
+	}
+	exact = true
+	for _, entry := range entries {
+		name, ok := strings.CutSuffix(entry.Name(), divergedSuffix)
+		if !ok {
+			continue
+		}
+		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, k.Epoch, vm.FormatRaw))
+		base := s.baseOf(k, name)
+		exact = exact && base != ""
+		if err := s.exportDisk(ctx, filepath.Join(k.Path, entry.Name()), base, path, progress); err != nil {
+			return files, false, fmt.Errorf("export disk %s to %s: %w", name, path, err)
+		}
+		files = append(files, path)
+	}
+	retained := s.guest.Now().Place.Retained
+	return files, exact && retained != nil && retained.Epoch == k.Epoch && !isFromEarlierBoot(*retained), nil
+}
+
+// baseOf returns the raw image that has the blocks which did not diverge, or "".
+func (s *StandbySide) baseOf(k records.Kept, name string) string {
+	if spared := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.Missing(spared) {
+		return spared
+	}
+	if image := s.replicaImage(name); hasDisk(s.guest.Now().Place.Disks, name) && !disk.Missing(image) {
+		return image
+	}
+	for _, d := range s.guest.Spec().Disks {
+		if file := s.guest.Disk(d); d.Name == name && file.Format == vm.FormatRaw && !disk.Missing(file.Path) {
+			return file.Path
+		}
+	}
+	return ""
+}
+
+func (s *StandbySide) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
+	blocks, err := undo.OpenDiverged(log)
+	if err != nil {
+		return err
+	}
+	defer blocks.Close()
+	if !disk.Missing(path) {
+		return os.ErrExist
+	}
+	image, err := os.OpenFile(path+".part", os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err = errors.Join(err, image.Close()); err != nil {
+			_ = os.Remove(image.Name())
+		}
+	}()
+	if base != "" {
+		if err := disk.CopyData(ctx, base, image, blocks.Size(), progress); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(blocks.Apply(image), image.Sync()); err != nil {
+		return err
+	}
+	return disk.Rename(image.Name(), path)
+}

@@ -1,0 +1,187 @@
+package replication
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm"
+)
+
+// gaveAway is when the former owner gave the guest away.
+var gaveAway = time.Date(2026, 11, 26, 14, 53, 35, 0, time.UTC)
+
+// formerOwner is node a, which gave b's guest away at that moment, with disks as in
+// replicaOn.
+func formerOwner(t *testing.T) *standbySide {
+	s := replicaOn(t)
+	s.test.Put(records.Place{Epoch: 3, Left: &records.Moment{Epoch: 3, Sequence: 77}, LeftAt: gaveAway})
+	s.test.Want(vm.Disk{Name: "d0", Format: vm.FormatRaw}, vm.Disk{Name: "d1", Format: vm.FormatRaw})
+	return s
+}
+
+// had says whether a file has the sevens of formerOwner.
+func had(t *testing.T, dir string) bool {
+	t.Helper()
+	raw, err := os.ReadFile(filepath.Join(dir, "d1.raw"))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.Fatal(err)
+	}
+	return bytes.Contains(raw, []byte{7})
+}
+
+// TestGivenDisksBecomeTheReplica: a guest that was handed over leaves its replica's
+// disks behind; anything else keeps what may be nowhere else.
+func TestGivenDisksBecomeTheReplica(t *testing.T) {
+	from, sizes := &records.Moment{Epoch: 3, Sequence: 77}, standbySizesOf(8*kib, 16*kib)
+	for what, c := range map[string]struct {
+		change func(*state.State)
+		from   *records.Moment
+		sizes  []records.DiskSize
+		link   bool // where the second disk was
+		keeps  bool
+	}{
+		"handed over":                            {from: from},
+		"again a replica's disks":                {from: from, change: func(s *state.State) { s.Place.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 }},
+		"an owner of the version before":         {keeps: true},
+		"resumed from the checkpoint before":     {from: &records.Moment{Epoch: 3, Sequence: 76}, keeps: true},
+		"booted, not resumed":                    {from: &records.Moment{Epoch: 3, Sequence: 0}, keeps: true},
+		"taken over in another epoch":            {from: &records.Moment{Epoch: 2, Sequence: 77}, keeps: true},
+		"lost to a failover":                     {from: from, change: func(s *state.State) { s.Place.Left = nil }, keeps: true},
+		"run here since":                         {from: from, change: func(s *state.State) { s.Place.Epoch = 5 }, keeps: true},
+		"another format":                         {from: from, change: func(s *state.State) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true},
+		"a disk outside":                         {from: from, change: func(s *state.State) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true},
+		"a disk that grew":                       {from: from, sizes: standbySizesOf(8*kib, 32*kib), keeps: true},
+		"a disk of another name":                 {from: from, sizes: []records.DiskSize{{Name: "d0", Size: 8 * kib}, {Name: "x", Size: 16 * kib}}, keeps: true},
+		"a disk whose place is another's":        {from: from, link: true, keeps: true},
+		"disks that nobody took out of the spec": {from: from, sizes: standbySizesOf(8 * kib)},
+	} {
+		t.Run(what, func(t *testing.T) {
+			s := formerOwner(t)
+			if c.change != nil {
+				s.guest.Change(c.change)
+			}
+			if c.link {
+				s.link(t)
+			}
+			if c.sizes == nil {
+				c.sizes = sizes
+			}
+			kept := filepath.Join(s.guest.Layout.State, keptPrefix+map[bool]string{true: "5", false: "3"}[s.place().Epoch == 5])
+			if err := os.RemoveAll(kept); err != nil {
+				t.Fatal(err)
+			}
+			replica, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: c.sizes, From: c.from})
+			if err != nil {
+				t.Fatal(err)
+			}
+			inPlace := s.divergedLog(s.place(), "d1") != ""
+			isKept := had(t, kept) || inPlace && bytes.Contains(s.exported(t, "d1"), []byte{7})
+			if isKept != c.keeps || had(t, s.guest.Layout.Disks()) != (inPlace || !c.keeps) {
+				t.Errorf("kept: %t, in place: %t, in the replica: %t", isKept, inPlace, had(t, s.guest.Layout.Disks()))
+			}
+			if content := replica.Content(); content.Whole == c.keeps || content.Held || content.Whole && !content.Time.Equal(gaveAway) {
+				t.Errorf("its content is %+v", content)
+			}
+			if s.place().Left != nil || s.place().Epoch != 0 || s.place().Prepared != 4 || s.place().From != nil {
+				t.Errorf("the place is %+v", s.place())
+			}
+		})
+	}
+}
+
+// exported returns the old content of a disk that is kept as blocks.
+func (s *standbySide) exported(t *testing.T, name string) []byte {
+	t.Helper()
+	epoch, dir := s.place().Retained.Epoch, t.TempDir()
+	_, exact, err := s.ExportKept(t.Context(), records.Kept{Epoch: epoch, Path: s.keptDir(epoch)}, dir, func(_, _ int64) {})
+	if err != nil || !exact {
+		t.Fatalf("the export is exact: %v: %v", exact, err)
+	}
+	content, err := os.ReadFile(filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.raw", s.guest.Name(), name, epoch)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return content
+}
+
+// link puts a link where the second disk was.
+func (s *standbySide) link(t *testing.T) {
+	path := s.replicaDisk("d1")
+	elsewhere := filepath.Join(t.TempDir(), "disk")
+	if err := errors.Join(os.Rename(path, elsewhere), os.Symlink(elsewhere, path)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestGivenDisksAreWholeOnce: an agent that is killed before it has said that the
+// disks are whole says so at its next start, and never again: an owner may have
+// written to them since.
+func TestGivenDisksAreWholeOnce(t *testing.T) {
+	s := formerOwner(t)
+	s.test.Put(records.Place{Replica: true, Prepared: 4, Left: s.place().Left, LeftAt: gaveAway, BootID: vm.BootID(), Disks: standbySizesOf(8*kib, 16*kib)})
+	for _, whole := range []bool{true, false} {
+		replica, err := s.open(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if replica.Content().Whole != whole || s.place().Left != nil {
+			t.Errorf("whole: %t, want %t; the place is %+v", replica.Content().Whole, whole, s.place())
+		}
+		s.Close()
+		if err := os.RemoveAll(s.replicaDir()); err != nil { // as one that was torn, and lost its file
+			t.Fatal(err)
+		}
+	}
+}
+
+// TestBootedDisksGoOnFromTheReplicas: what was shut down on the peer has no
+// checkpoint.
+func TestBootedDisksGoOnFromTheReplicas(t *testing.T) {
+	s := replicaOn(t)
+	d := s.test.Desk
+	if _, err := s.open(t.Context()); err != nil { // not known to be whole
+		t.Fatal(err)
+	}
+	s.put(func(p *records.Place) { p.Left = &records.Moment{Epoch: 2, Sequence: 9} })
+	if err := s.takeDisks(t.Context(), 5); err != nil {
+		t.Fatal(err)
+	}
+	d.Journal.Flush()
+	if d.Told == nil || !slices.Contains(d.Told, "web/disks-unflushed") {
+		t.Errorf("told was %q", d.Told)
+	}
+	if s.place().From == nil || *s.place().From != (records.Moment{Epoch: 4, Sequence: 0}) || s.place().Left != nil || s.place().Epoch != 5 {
+		t.Errorf("the place is %+v", s.place())
+	}
+	// The agent that took them may have been killed before the lease core had stored it.
+	if err := s.takeDisks(t.Context(), 5); err != nil {
+		t.Errorf("the same takeover, once more: %v", err)
+	}
+	if err := s.takeDisks(t.Context(), 6); !errors.Is(err, errNoReplica) {
+		t.Errorf("another takeover, without a replica: %v", err)
+	}
+}
+
+// TestDisksOfThisBoot: what this host wrote since it was started is there, flushed
+// or not.
+func TestDisksOfThisBoot(t *testing.T) {
+	s := replicaOn(t)
+	d := s.test.Desk
+	s.put(func(p *records.Place) { p.BootID = vm.BootID() })
+	if err := s.takeDisks(t.Context(), 5); err != nil {
+		t.Fatal(err)
+	}
+	d.Journal.Flush()
+	if len(d.Told) != 0 {
+		t.Errorf("told was %q", d.Told)
+	}
+}

@@ -1,0 +1,124 @@
+package replication
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/snapshot/wire"
+	"vmctl/vm"
+)
+
+const kib = 1 << 10
+
+// replicaOn is node a with a replica of b's guest, epoch 4, whose disks d0 and d1
+// have 8 and 16 KiB of sevens.
+func replicaOn(t *testing.T) *standbySide {
+	t.Helper()
+	s := keeper(t, "b")
+	s.guest.Place("b", 4)
+	place := records.Place{Replica: true, Prepared: 4, BootID: "before", Disks: standbySizesOf(8*kib, 16*kib)}
+	s.test.Put(place)
+	for _, disk := range place.Disks {
+		if err := os.WriteFile(s.replicaDisk(disk.Name), bytes.Repeat([]byte{7}, int(disk.Size)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Cleanup(s.Close)
+	return s
+}
+
+func standbySizesOf(sizes ...int64) (list []records.DiskSize) {
+	for i, size := range sizes {
+		list = append(list, records.DiskSize{Name: fmt.Sprintf("d%d", i), Size: size})
+	}
+	return list
+}
+
+// content checks that the replica's disks have these sizes, what they had, and
+// nothing behind that, and that this is on record.
+func (s *standbySide) content(t *testing.T, what string, sizes ...int64) {
+	t.Helper()
+	for i, size := range sizes {
+		raw, err := os.ReadFile(s.replicaDisk(fmt.Sprintf("d%d", i)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		had := []int{8 * kib, 16 * kib}[i]
+		if int64(len(raw)) != size || bytes.Count(raw, []byte{7}) != had || bytes.Count(raw[:had], []byte{7}) != had || bytes.Count(raw, []byte{0}) != len(raw)-had {
+			t.Errorf("%s: d%d has %d bytes, want %d; %d of what it had", what, i, len(raw), size, bytes.Count(raw, []byte{7}))
+		}
+	}
+	if s.place().Was != nil || !sameSizes(s.place().Disks, standbySizesOf(sizes...)) {
+		t.Errorf("%s: on record are %v, before %v", what, s.place().Disks, s.place().Was)
+	}
+}
+
+func sameSizes(a, b []records.DiskSize) bool { return fmt.Sprint(a) == fmt.Sprint(b) }
+
+// TestReplicaGrows: an owner with larger disks gets the replica that is there, as
+// large; asked to grow only, a node does no more than that.
+func TestReplicaGrows(t *testing.T) {
+	s := replicaOn(t)
+	ctx := t.Context()
+	grow := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(12*kib, 16*kib), Grow: true}
+	if _, err := s.prepare(ctx, "b", grow); err != nil {
+		t.Fatal(err)
+	}
+	s.content(t, "grown only", 12*kib, 16*kib)
+	if s.place().BootID != "before" { // what was not flushed before a boot of this host would count
+		t.Errorf("it is joined, at boot %q", s.place().BootID)
+	}
+	if _, err := s.prepare(ctx, "b", grow); err != nil || s.place().BootID != "before" {
+		t.Errorf("again: %v, boot %q", err, s.place().BootID)
+	}
+	replica, err := s.prepare(ctx, "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(12*kib, 32*kib)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.content(t, "grown and joined", 12*kib, 32*kib)
+	if s.place().BootID != vm.BootID() || s.place().Prepared != 4 || !s.place().Replica || replica != s.guest.Now().Replica {
+		t.Errorf("the place is %+v", s.place())
+	}
+	for what, request := range map[string]records.OpenRequest{
+		"a smaller disk": {Epoch: 4, Disks: standbySizesOf(12*kib, 16*kib), Grow: true},
+		"another disk":   {Epoch: 4, Disks: []records.DiskSize{{Name: "d0", Size: 64 * kib}, {Name: "x", Size: 64 * kib}}, Grow: true},
+		"one disk":       {Epoch: 4, Disks: standbySizesOf(64 * kib), Grow: true},
+		"no replica":     {Epoch: 4, Disks: standbySizesOf(64*kib, 64*kib), Grow: true},
+	} {
+		if what == "no replica" {
+			s.put(func(p *records.Place) { p.Prepared = 3 })
+		}
+		var refused *wire.Refused
+		if _, err := s.prepare(ctx, "b", request); !errors.As(err, &refused) {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	s.put(func(p *records.Place) { p.Prepared = 4 })
+	s.content(t, "after refusals", 12*kib, 32*kib)
+}
+
+// TestReplicaGrowsAfterACrash: the power was cut when some of the disks were larger.
+// Whoever opens the replica makes the rest so; a disk of any other size is damage.
+func TestReplicaGrowsAfterACrash(t *testing.T) {
+	s := replicaOn(t)
+	s.put(func(p *records.Place) { p.Was, p.Disks = p.Disks, standbySizesOf(12*kib, 32*kib) })
+	if err := os.Truncate(s.replicaDisk("d1"), 32*kib); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.open(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	s.content(t, "opened", 12*kib, 32*kib)
+	s.Close()
+	if err := os.Truncate(s.replicaDisk("d0"), 8*kib); err != nil { // not by us
+		t.Fatal(err)
+	}
+	if _, err := s.open(t.Context()); err == nil || !strings.Contains(err.Error(), "another size") {
+		t.Errorf("a disk that was cut off is opened: %v", err)
+	}
+}

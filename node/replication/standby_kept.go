@@ -1,0 +1,178 @@
+package replication
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/vm/disk"
+)
+
+// keptPrefix begins the names of the directories that have a former owner's
+// disks; goneSuffix ends those of which the removal was begun. wholeMark is a file in
+// those of which the node that took over had every acknowledged write. movedMark is in the
+// names of links to disks that their user had moved.
+const (
+	keptPrefix = "kept-epoch-"
+	goneSuffix = ".removed"
+	wholeMark  = ".whole"
+	movedMark  = ".moved."
+)
+
+// Kept lists what is kept here of the guest, the newest epoch first.
+func (s *StandbySide) Kept() ([]records.Kept, error) {
+	entries, err := os.ReadDir(s.guest.Layout.State)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("find kept disks: %w", err)
+	}
+	var list []records.Kept
+	for _, entry := range entries {
+		number, ok := strings.CutPrefix(entry.Name(), keptPrefix)
+		epoch, err := strconv.ParseUint(number, 10, 64)
+		if !ok || err != nil || !entry.IsDir() {
+			continue
+		}
+		k := records.Kept{Epoch: epoch, Path: filepath.Join(s.guest.Layout.State, entry.Name())}
+		if err := measure(&k); err != nil {
+			return nil, fmt.Errorf("read the kept disks: %w", err)
+		}
+		retained := s.guest.Now().Place.Retained
+		k.Inexact = k.Blocks && (retained == nil || retained.Epoch != epoch)
+		list = append(list, k)
+	}
+	slices.SortFunc(list, func(a, b records.Kept) int { return cmp.Compare(b.Epoch, a.Epoch) })
+	return list, nil
+}
+
+// measure finds since when the disks are kept, which is when the directory got
+// its name, and the space that they take.
+func measure(k *records.Kept) error {
+	_, err := os.Lstat(filepath.Join(k.Path, wholeMark))
+	k.Whole = err == nil
+	return filepath.WalkDir(k.Path, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		var stat syscall.Stat_t
+		if err := syscall.Lstat(path, &stat); err != nil {
+			return err
+		}
+		if isMoved(path) && syscall.Stat(path, &stat) != nil {
+			return nil // its file system is away
+		}
+		k.Bytes, k.Blocks = k.Bytes+stat.Blocks*512, k.Blocks || strings.HasSuffix(path, divergedSuffix)
+		if path == k.Path {
+			k.Since = time.Unix(stat.Ctim.Unix())
+		}
+		return nil
+	})
+}
+
+// makeRoom puts away what is where the replica's disks go: a former owner's
+// disks are kept, for they may hold writes that nobody else has. Those that he
+// gave away, and the owner has gone on with, become the replica's, and so do the reused ones.
+func (s *StandbySide) makeRoom(place records.Place, request records.OpenRequest, given bool, reused []records.DiskSize) error {
+	s.closeLocked()
+	if err := s.Remove(); err != nil {
+		return err
+	}
+	for _, d := range request.Disks {
+		if err := checkpoint.DiscardUndo(s.replicaDisk(d.Name)); err != nil {
+			return err
+		}
+	}
+	if place.Epoch == 0 || given {
+		return nil
+	}
+	disks, name, kept := s.guest.Layout.Disks(), s.guest.Name(), s.keptDir(place.Epoch)
+	if _, err := os.Stat(disks); errors.Is(err, os.ErrNotExist) && len(reused) == 0 {
+		if disk.Missing(kept) {
+			return nil
+		}
+		return disk.SyncDirectory(s.guest.Layout.State) // an interrupted attempt may have renamed the directory without syncing
+	}
+	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkMoved(notReused(place.Moved, reused))); err != nil {
+		return fmt.Errorf("keep the former owner's disks: %w", err)
+	}
+	if s.guest.EndedWhole(place.Epoch) {
+		if err := os.WriteFile(filepath.Join(disks, wholeMark), nil, 0o600); err != nil {
+			return fmt.Errorf("keep the former owner's disks: %w", err)
+		}
+	}
+	var err error
+	if len(reused) == 0 && disk.Missing(kept) {
+		err = disk.Rename(disks, kept)
+	} else {
+		err = s.keepInPlace(kept, reused)
+	}
+	if err != nil {
+		return fmt.Errorf("keep the former owner's disks: %w", err)
+	}
+	text := fmt.Sprintf("kept the old disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, place.Epoch, kept)
+	if len(reused) > 0 {
+		text += fmt.Sprintf(". Only the blocks that differ from the replica are kept: `vmctl vm kept %s --export %d` on this node gives exact images until the guest runs here again", name, place.Epoch)
+	}
+	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
+	s.host.Soon() // the peer shows them, too
+	return nil
+}
+
+func notReused(moved []records.MovedDisk, reused []records.DiskSize) []records.MovedDisk {
+	return slices.DeleteFunc(slices.Clone(moved), func(d records.MovedDisk) bool { return hasDisk(reused, d.Name) })
+}
+
+// RemoveKept removes kept disks; why is for the event, which comes first. A removal
+// that the agent's end interrupts is gone on with by SweepKept.
+func (s *StandbySide) RemoveKept(k records.Kept, why string) error {
+	name := s.guest.Name()
+	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the old disks of %s, epoch %d, which were kept in %s since %s (%d MiB): %s",
+		name, k.Epoch, k.Path, k.Since.Format(time.DateTime), k.Bytes>>20, why))
+	s.host.Journal.Flush()
+	if now := s.guest.Now(); now.Place.Retained != nil && now.Place.Retained.Epoch == k.Epoch {
+		if err := s.stopRetaining(); err != nil {
+			return fmt.Errorf("remove kept disks: %w", err)
+		}
+	}
+	gone := k.Path + goneSuffix
+	if err := os.Rename(k.Path, gone); err != nil {
+		return fmt.Errorf("remove kept disks: %w", err)
+	}
+	if err := removeKept(gone); err != nil {
+		return fmt.Errorf("remove kept disks: %w", err)
+	}
+	return nil
+}
+
+func (s *StandbySide) stopRetaining() error {
+	s.replica.Lock()
+	defer s.replica.Unlock()
+	if err := s.guest.WritePlace(func(p *records.Place) { p.Retained = nil }); err != nil {
+		return err
+	}
+	if replica := s.guest.Now().Replica; replica != nil {
+		replica.StopRetaining()
+	}
+	return nil
+}
+
+// SweepKept goes on with removals that were begun.
+func (s *StandbySide) SweepKept() {
+	left, err := filepath.Glob(filepath.Join(s.guest.Layout.State, keptPrefix+"*"+goneSuffix))
+	for _, path := range left {
+		err = errors.Join(err, removeKept(path))
+	}
+	if err != nil {
+		s.guest.Log.Warn("cannot delete the files of removed disks", "error", err)
+	}
+}

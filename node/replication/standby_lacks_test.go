@@ -1,0 +1,27 @@
+package replication
+
+import (
+	"strings"
+	"testing"
+
+	"vmctl/vm"
+)
+
+// TestDeadEnd: a guest that the network reaches on its own host must not be cut off here.
+func TestDeadEnd(t *testing.T) {
+	spec := vm.Spec{NICs: []vm.NIC{{Type: vm.NICUser}, {Type: vm.NICBridge, Bridge: "br0"}}}
+	for name, test := range map[string]struct {
+		there, here, walled []string
+		want                string
+	}{
+		"no card here":                  {[]string{"br0"}, []string{"br1"}, nil, "nic 1: nobody would reach it there, because the bridge br0 has no network card"},
+		"a card on both":                {[]string{"br0"}, []string{"br0"}, []string{"br1"}, ""},
+		"for guests alone on both":      {[]string{"br1"}, nil, nil, ""},
+		"an owner that says not a word": {nil, []string{"br1"}, nil, ""},
+		"a firewall here":               {[]string{"br0"}, []string{"br0"}, []string{"br0"}, "nic 1: nobody would reach it there, because the firewall of that host drops"},
+	} {
+		if got := deadEnd(spec, test.there, test.here, test.walled); got != test.want && (test.want == "" || !strings.HasPrefix(got, test.want)) {
+			t.Errorf("%s: %q", name, got)
+		}
+	}
+}

@@ -1,0 +1,99 @@
+package replication
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+
+	"vmctl/node/records"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/vm/disk"
+)
+
+// A user may delete or replace a file while the guest is on the other node, not knowing that
+// the file is the replica. Writes would then go to a file that no failover can open.
+
+// noteImages remembers which files a replica has opened. Those of the user are stored too: one
+// that is replaced while no agent runs must not be overwritten. The caller holds s.replica.
+func (s *StandbySide) noteImages(place records.Place) error {
+	s.opened = map[string]os.FileInfo{}
+	for _, d := range place.Disks {
+		path := s.replicaDisk(d.Name)
+		if info, err := os.Stat(path); err == nil {
+			s.opened[path] = info
+		}
+	}
+	inodes := map[string]string{}
+	for _, f := range place.UserFiles {
+		if inode := disk.Inode(f.Path); inode != "" && !f.Outdated {
+			inodes[f.Path] = inode
+		}
+	}
+	if maps.Equal(inodes, place.Inodes) {
+		return nil
+	}
+	return s.guest.WritePlace(func(p *records.Place) { p.Inodes = inodes })
+}
+
+// lostImages returns the paths that lead to nothing, or to another file than the replica has
+// opened. The caller holds s.replica.
+func (s *StandbySide) lostImages() (lost []string) {
+	place := s.guest.Now().Place
+	if place.Prepared == 0 {
+		return nil
+	}
+	for path, was := range s.opened {
+		if now, err := os.Stat(path); errors.Is(err, os.ErrNotExist) || err == nil && !os.SameFile(was, now) {
+			lost = append(lost, path)
+		}
+	}
+	for path, was := range place.Inodes {
+		if now := disk.Inode(path); now != was && (now != "" || disk.Missing(path)) {
+			lost = append(lost, path)
+		}
+	}
+	slices.Sort(lost)
+	return slices.Compact(lost)
+}
+
+// closeIfImageLost ends the streams of a replica that has lost a file, so that the owner marks
+// it outdated and has it rebuilt. Until then nothing is deleted: the user may put the file back.
+func (s *StandbySide) closeIfImageLost() {
+	if s.guest.Now().Replica == nil || !s.replica.TryLock() {
+		return
+	}
+	defer s.replica.Unlock()
+	if lost := s.lostImages(); len(lost) > 0 {
+		s.closeLocked()
+		s.noted("replica-rebuilt", fmt.Sprintf("the replica of %s has to be rebuilt, because %s was deleted or replaced; that file was one of its disks", s.guest.Name(), lost[0]))
+	}
+}
+
+// releaseLost prepares the rebuild of a replica that has lost a file. A deleted file is created
+// again. One that has taken the name of a user's file has no fingerprint, so nothing overwrites it.
+func (s *StandbySide) releaseLost() error {
+	if lost := s.lostImages(); len(lost) > 0 {
+		s.closeLocked()
+		err := errors.Join(s.Remove(), s.endRetention(lost[0]+" was deleted or replaced"))
+		for _, path := range lost {
+			err = errors.Join(err, checkpoint.DiscardUndo(path))
+		}
+		if err != nil {
+			return err
+		}
+		if err := s.guest.WritePlace(func(p *records.Place) {
+			p.Prepared, p.Disks, p.Was, p.Left, p.UserFiles = 0, nil, nil, nil, slices.Clone(p.UserFiles)
+			for i, f := range p.UserFiles {
+				if slices.Contains(lost, f.Path) {
+					p.UserFiles[i].Outdated, p.UserFiles[i].Fingerprint = true, ""
+				}
+			}
+		}); err != nil {
+			return err
+		}
+	}
+	s.opened = nil // a rebuild may give the paths to new files
+	return nil
+}

@@ -1,0 +1,58 @@
+package replication
+
+import (
+	"os"
+	"testing"
+
+	"vmctl/node/records"
+)
+
+// The user takes an image of vmctl's own for a leftover while it is the replica.
+func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
+	s, _, _ := lender(t)
+	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}
+	first, err := s.prepare(t.Context(), "b", request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := s.replicaDisk(request.Disks[0].Name)
+	if err := os.Remove(path); err != nil {
+		t.Fatal(err)
+	}
+	handover := request
+	handover.Grow = true
+	if _, err := s.prepare(t.Context(), "b", handover); err == nil {
+		t.Error("a stopped guest could be handed over to a replica without its disk")
+	}
+	if s.closeIfImageLost(); s.guest.Now().Replica != nil {
+		t.Error("a replica without its disk stays open")
+	}
+	second, err := s.prepare(t.Context(), "b", request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(path); err != nil || second == first || second.Content().Whole {
+		t.Errorf("the replica was not rebuilt: %v", err)
+	}
+}
+
+func TestUserFileReplacedWithoutAgentIsLeftAlone(t *testing.T) {
+	s, path, _ := lender(t)
+	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}
+	if _, err := s.prepare(t.Context(), "b", request); err != nil {
+		t.Fatal(err)
+	}
+	s.Close()
+	s.opened = nil // as in a new agent
+	other := []byte("another file of the user")
+	if err := os.Rename(path, path+".bak"); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(path, other, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.prepare(t.Context(), "b", request); err != nil {
+		t.Fatal(err)
+	}
+	wantContent(t, path, other)
+}

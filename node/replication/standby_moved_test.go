@@ -1,0 +1,188 @@
+package replication
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm"
+)
+
+// mover is formerOwner, whose user has moved the second disk to another directory.
+func mover(t *testing.T, format string) (s *standbySide, dir string) {
+	s, dir = formerOwner(t), t.TempDir()
+	moved := records.MovedDisk{Name: "d1", Path: filepath.Join(dir, "web-d1."+format), Format: format}
+	err := errors.Join(os.Rename(s.replicaDisk("d1"), moved.Path), os.RemoveAll(filepath.Join(s.guest.Layout.State, keptPrefix+"3")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.put(func(p *records.Place) { p.Moved = []records.MovedDisk{moved} })
+	return s, dir
+}
+
+func names(t *testing.T, dir string) (list []string) {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		t.Fatal(err)
+	}
+	for _, e := range entries {
+		list = append(list, e.Name())
+	}
+	return list
+}
+
+// TestMovedDiskBecomesTheReplica: where it is, after a handover.
+func TestMovedDiskBecomesTheReplica(t *testing.T) {
+	s, dir := mover(t, vm.FormatRaw)
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}); err != nil {
+		t.Fatal(err)
+	}
+	raw, err := os.ReadFile(filepath.Join(dir, "web-d1.raw"))
+	if err != nil || !bytes.Contains(raw, []byte{7}) || s.replicaDisk("d1") != filepath.Join(dir, "web-d1.raw") {
+		t.Errorf("the replica has %s, %v", s.replicaDisk("d1"), err)
+	}
+	if has := names(t, filepath.Join(s.guest.Layout.State, "disks")); slices.Contains(has, "d1.raw") {
+		t.Errorf("in the guest's directory are %v", has)
+	}
+}
+
+// TestMovedDiskIsKept: after a takeover a moved disk is kept with the others, takes the
+// space that it takes, and goes with them. The new replica is in the same directory.
+func TestMovedDiskIsKept(t *testing.T) {
+	s, dir := mover(t, vm.FormatQcow2)
+	old := filepath.Join(dir, "web-d1.qcow2")
+	if err := os.WriteFile(old, bytes.Repeat([]byte{7}, 3<<20), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
+		t.Fatal(err)
+	}
+	if now := s.replicaDisk("d1"); now != filepath.Join(dir, "web-d1.raw") {
+		t.Errorf("the replica's disk is %s", now)
+	}
+	list, err := s.Kept()
+	i := slices.IndexFunc(list, func(k records.Kept) bool { return k.Epoch == 3 })
+	if err != nil || i < 0 || list[i].Bytes < 3<<20 {
+		t.Fatalf("kept are %+v, %v", list, err)
+	}
+	if raw, err := os.ReadFile(filepath.Join(list[i].Path, "d1.moved.qcow2")); err != nil || len(raw) != 3<<20 {
+		t.Errorf("among kept disks it has %d bytes, %v", len(raw), err)
+	}
+	if err := s.RemoveKept(list[i], "of the test"); err != nil {
+		t.Fatal(err)
+	}
+	if has := names(t, dir); slices.Contains(has, "web-d1.qcow2") || !slices.Contains(has, "web-d1.raw") {
+		t.Errorf("left are %v", has)
+	}
+}
+
+// TestRestOfAMoveIsNoKeptDisk: it is gone before its name is free for another disk.
+func TestRestOfAMoveIsNoKeptDisk(t *testing.T) {
+	s, dir := mover(t, vm.FormatRaw)
+	rest := filepath.Join(dir, "web-d0.raw")
+	if err := os.WriteFile(rest, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.put(func(p *records.Place) { p.Unused = []string{rest, filepath.Join(dir, "web-d1.raw")} })
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
+		t.Fatal(err)
+	}
+	if has := names(t, dir); slices.Contains(has, "web-d0.raw") || !slices.Contains(has, "web-d1.raw") || len(s.place().Unused) != 0 {
+		t.Errorf("there are %v, on record %+v", has, s.place())
+	}
+}
+
+// TestDirectoryOfAMovedDiskIsGone: then the replica is in the guest's own directory.
+func TestDirectoryOfAMovedDiskIsGone(t *testing.T) {
+	s, dir := mover(t, vm.FormatRaw)
+	if err := os.RemoveAll(dir); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
+		t.Fatal(err)
+	}
+	if want := filepath.Join(s.guest.Layout.Disks(), "d1.raw"); s.replicaDisk("d1") != want || len(s.place().Moved) != 0 {
+		t.Errorf("the replica's disk is %s, moved are %v", s.replicaDisk("d1"), s.place().Moved)
+	}
+}
+
+// TestMovedDisksGoWithTheGuest: those it has, those that are kept, and what a move has
+// left. A file beside them that is nobody's stays.
+func TestMovedDisksGoWithTheGuest(t *testing.T) {
+	s, dir := mover(t, vm.FormatRaw)
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
+		t.Fatal(err)
+	}
+	s.Close()
+	for _, name := range []string{"unused.raw", ".unused.raw-17.partial", "users.raw"} {
+		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.put(func(p *records.Place) { p.Unused = []string{filepath.Join(dir, "unused.raw")} })
+	if has := names(t, dir); len(has) < 5 {
+		t.Errorf("there are only %v", has)
+	}
+	if err := s.RemoveOutside(); err != nil {
+		t.Fatal(err)
+	}
+	if has := names(t, dir); fmt.Sprint(has) != "[users.raw]" {
+		t.Errorf("left are %v", has)
+	}
+}
+
+// TestMovedDiskOfAGuestThatWasMovedAway: nothing of a guest without protection stays.
+func TestMovedDiskOfAGuestThatWasMovedAway(t *testing.T) {
+	s, dir := mover(t, vm.FormatRaw)
+	s.guest.Change(func(s *state.State) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
+	s.discard()
+	if has := names(t, dir); len(has) != 0 || len(s.place().Moved) != 0 {
+		t.Errorf("left are %v, on record %+v", has, s.place())
+	}
+}
+
+// TestReplicaWaitsForItsFileSystem: a disk on one that is mounted later than the agent
+// starts is not made anew in the empty directory, neither for the owner nor for the replica.
+func TestReplicaWaitsForItsFileSystem(t *testing.T) {
+	s, dir := mover(t, vm.FormatRaw)
+	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}
+	if _, err := s.prepare(t.Context(), "b", request); err != nil {
+		t.Fatal(err)
+	}
+	s.Close()
+	mounted := false
+	s.host.Unmounted = func(string) string {
+		if mounted {
+			return ""
+		}
+		return dir
+	}
+	away := filepath.Join(t.TempDir(), "web-d1.raw")
+	if err := os.Rename(s.replicaDisk("d1"), away); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.open(t.Context()); !errors.Is(err, vm.ErrLacks) || !strings.Contains(err.Error(), dir+" is in /etc/fstab and not mounted") {
+		t.Errorf("opened without its disk: %v", err)
+	}
+	if _, err := s.prepare(t.Context(), "b", request); err == nil || !strings.Contains(err.Error(), "not mounted") {
+		t.Errorf("prepared without its disk: %v", err)
+	}
+	if has := names(t, dir); slices.Contains(has, "web-d1.raw") {
+		t.Errorf("in the directory are %v", has)
+	}
+	if err := os.Rename(away, s.replicaDisk("d1")); err != nil {
+		t.Fatal(err)
+	}
+	mounted = true
+	if _, err := s.open(t.Context()); err != nil {
+		t.Error(err)
+	}
+}

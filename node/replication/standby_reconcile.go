@@ -1,0 +1,212 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// reconcile opens the replica with the disks that the owner asks for, whatever is here.
+// The caller holds s.replica.
+//
+// A replica of the owner's epoch is reused, with its checkpoint and undo logs, if its disks
+// are the same or have only grown. Every other replica is rebuilt, and so is one whose files
+// contradict its record. That is safe because an owner marks the replica outdated before it
+// opens a stream. A Grow request comes without that mark, so it never rebuilds.
+func (s *StandbySide) reconcile(ctx context.Context, request records.OpenRequest) (replica *checkpoint.Replica, err error) {
+	switch place := s.guest.Now().Place; {
+	case request.Grow && len(s.lostImages()) > 0:
+		return nil, refuse(api.Conflict, "a file of the replica was deleted or replaced")
+	case len(s.detached(request))+len(s.lostImages()) > 0 && !request.Grow:
+		return s.rebuild(ctx, request)
+	case place.Prepared == request.Epoch && slices.Equal(place.Disks, request.Disks):
+		replica, err = s.rejoin(ctx, place, request)
+	case grows(place, request):
+		replica, err = s.grow(ctx, place, request)
+	case request.Grow:
+		return nil, refuse(api.Conflict, "this node has no replica of that epoch")
+	default:
+		return s.rebuild(ctx, request)
+	}
+	if request.Grow || !checkpoint.IsDamaged(err) {
+		return replica, err
+	}
+	s.noted("replica-rebuilt", fmt.Sprintf("rebuilding the replica of %s, because it cannot be opened: %s", s.guest.Name(), events.OneLine(err.Error())))
+	if err := s.guest.Ledger().Invalidate("the replica was damaged"); err != nil {
+		return nil, err
+	}
+	return s.rebuild(ctx, request)
+}
+
+// unseal closes the replica, and tells the ledger that vmctl is about to change its images.
+func (s *StandbySide) unseal() error {
+	s.closeLocked()
+	_, err := s.guest.Ledger().Receive()
+	return err
+}
+
+// rejoin opens a replica that already has the requested disks.
+func (s *StandbySide) rejoin(ctx context.Context, place records.Place, request records.OpenRequest) (*checkpoint.Replica, error) {
+	if place.BootID != vm.BootID() && !request.Grow {
+		if err := s.guest.WritePlace(func(p *records.Place) { p.BootID = vm.BootID() }); err != nil {
+			return nil, err
+		}
+	}
+	return s.openLocked(ctx)
+}
+
+// rebuild makes a replica with a new identity and no checkpoint. Images that are here keep
+// their content and their ledger, which says what the owner has to compare. Each step
+// goes by the files and not by the record, so an interrupted rebuild can be repeated.
+func (s *StandbySide) rebuild(ctx context.Context, request records.OpenRequest) (*checkpoint.Replica, error) {
+	if err := s.unseal(); err != nil {
+		return nil, err
+	}
+	// What a move of a disk has left here must not be taken for it later.
+	if err := s.guest.SweepUnused(); err != nil {
+		return nil, err
+	}
+	if err := s.spareUnwanted(request.Disks); err != nil {
+		return nil, err
+	}
+	if err := s.releaseDetached(request); err != nil {
+		return nil, err
+	}
+	if err := s.releaseLost(); err != nil {
+		return nil, err
+	}
+	place := s.guest.Now().Place
+	left := s.leftAs(place, request)
+	retained, reused := place.Retained, []records.DiskSize(nil)
+	if place.Epoch != 0 && left == nil {
+		if retained, reused = nil, s.reusable(place, request); len(reused) > 0 {
+			retained = &records.Retained{Epoch: place.Epoch}
+		}
+	}
+	if err := s.distrustUserFiles(place, reused); err != nil {
+		return nil, err
+	}
+	files, err := s.replicaUserFiles(place, request, reused)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.makeRoom(place, request, left != nil, reused); err != nil {
+		return nil, err
+	}
+	moved := place.Moved
+	if place.Epoch != 0 && left == nil {
+		inPlace := slices.DeleteFunc(slices.Clone(moved), func(d records.MovedDisk) bool { return !hasDisk(reused, d.Name) })
+		moved = append(inPlace, s.besideMoved(notReused(place.Moved, reused))...)
+	} else if err := s.dropUnwanted(place, request.Disks, left != nil); err != nil {
+		return nil, err
+	}
+	moved = s.imagesOf(s.withUserFiles(moved, place, files), request.Disks)
+	err = s.guest.WritePlace(func(p *records.Place) {
+		*p = records.Place{Replica: true, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.BootID(), Moved: moved, UserFiles: files, Retained: retained}
+	})
+	if err == nil {
+		err = s.createUserFiles(place.Epoch)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range request.Disks {
+		if err := fit(s.replicaImage(d.Name), d.Size); err != nil {
+			return nil, err
+		}
+	}
+	return s.openLocked(ctx)
+}
+
+func hasDisk(disks []records.DiskSize, name string) bool {
+	return slices.ContainsFunc(disks, func(d records.DiskSize) bool { return d.Name == name })
+}
+
+// dropUnwanted deletes this node's copies of disks that the guest no longer has. The owner
+// had all their data when it removed them. given is set if the files are those that this
+// node handed over, which may be of any format.
+func (s *StandbySide) dropUnwanted(place records.Place, wanted []records.DiskSize, given bool) error {
+	if place.Prepared == 0 && !given {
+		return nil
+	}
+	needed := map[string]bool{}
+	for _, d := range wanted {
+		needed[s.replicaDisk(d.Name)] = true
+	}
+	if given { // these are no mere copies, so the spec has to agree that they were removed
+		for _, d := range s.guest.Spec().Disks {
+			needed[s.guest.Disk(d).Path] = true
+		}
+	}
+	var paths []string
+	for _, d := range place.Moved {
+		paths = append(paths, d.Path)
+	}
+	entries, err := os.ReadDir(s.guest.Layout.Disks())
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("look for the replica's copies of removed disks: %w", err)
+	}
+	for _, entry := range entries {
+		if ext := filepath.Ext(entry.Name()); entry.Type().IsRegular() && (ext == "."+vm.FormatRaw || given && ext == "."+vm.FormatQcow2) {
+			paths = append(paths, filepath.Join(s.guest.Layout.Disks(), entry.Name()))
+		}
+	}
+	for _, path := range paths {
+		if needed[path] {
+			continue
+		}
+		if err := errors.Join(checkpoint.DiscardUndo(path), disk.Discard(path)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// imagesOf returns the images of the wanted disks that are not at their default paths. Each
+// disk gets a raw file of its own.
+func (s *StandbySide) imagesOf(moved []records.MovedDisk, wanted []records.DiskSize) (images []records.MovedDisk) {
+	for _, d := range moved {
+		switch {
+		case !hasDisk(wanted, d.Name):
+		case d.Format == vm.FormatRaw:
+			images = append(images, d)
+		default:
+			images = append(images, s.besideMoved([]records.MovedDisk{d})...)
+		}
+	}
+	for _, d := range wanted {
+		// A restore may have put the disk "data" into data-2.raw, the default path of "data-2".
+		path := s.guest.Layout.Disk(vm.Disk{Name: d.Name}, true).Path
+		placed := slices.ContainsFunc(images, func(m records.MovedDisk) bool { return m.Name == d.Name })
+		if !placed && slices.ContainsFunc(images, func(m records.MovedDisk) bool { return m.Path == path }) {
+			images = append(images, records.MovedDisk{Name: d.Name, Path: vm.NewDiskPath(filepath.Dir(path), d.Name+".replica", vm.FormatRaw), Format: vm.FormatRaw})
+		}
+	}
+	return images
+}
+
+// fit gives an image of the replica, if it exists, the size of the owner's disk. The disk
+// may have grown, or have been restored from a snapshot of when it was smaller.
+func fit(path string, size int64) error {
+	info, err := os.Lstat(path)
+	if errors.Is(err, os.ErrNotExist) || err == nil && (!info.Mode().IsRegular() || info.Size() == size) {
+		return nil
+	}
+	if err == nil {
+		err = os.Truncate(path, size)
+	}
+	if err != nil {
+		return fmt.Errorf("give the replica's disk the size of the owner's: %w", err)
+	}
+	return nil
+}

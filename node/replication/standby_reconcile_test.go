@@ -1,0 +1,95 @@
+package replication
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/vm"
+)
+
+// TestReplicaFollowsAnyLayout prepares a replica in each state that it can be left in for
+// each kind of layout. It must open with exactly the wanted images, and keep their data.
+func TestReplicaFollowsAnyLayout(t *testing.T) {
+	must := func(t *testing.T, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	states := map[string]func(*testing.T, *standbySide){
+		"intact":            func(*testing.T, *standbySide) {},
+		"of an older epoch": func(_ *testing.T, s *standbySide) { s.put(func(p *records.Place) { p.Prepared = 3 }) },
+		"smaller than on record": func(_ *testing.T, s *standbySide) { // as 74ae0454 left it after a resize and an add
+			s.put(func(p *records.Place) { p.Disks = standbySizesOf(12*kib, 16*kib, 4*kib) })
+		},
+		"smaller than before a growth": func(_ *testing.T, s *standbySide) { // and after a further resize
+			s.put(func(p *records.Place) {
+				p.Was, p.Disks = standbySizesOf(10*kib, 16*kib), standbySizesOf(12*kib, 16*kib)
+			})
+		},
+		"larger than on record": func(t *testing.T, s *standbySide) { must(t, os.Truncate(s.replicaDisk("d0"), 64*kib)) },
+		"with a damaged record": func(t *testing.T, s *standbySide) {
+			must(t, os.MkdirAll(s.replicaDir(), 0o700))
+			must(t, os.WriteFile(filepath.Join(s.replicaDir(), "checkpoint"), []byte("damaged"), 0o600))
+		},
+		"in the default file of another disk": func(t *testing.T, s *standbySide) {
+			file := vm.DiskFile{Path: s.replicaDisk("d2"), Format: vm.FormatRaw}
+			must(t, os.Rename(s.replicaDisk("d0"), file.Path))
+			s.put(func(p *records.Place) { p.SetMoved("d0", file) })
+		},
+	}
+	layouts := map[string][]records.DiskSize{
+		"same":              standbySizesOf(8*kib, 16*kib),
+		"grown":             standbySizesOf(12*kib, 16*kib),
+		"grown and added":   standbySizesOf(12*kib, 16*kib, 4*kib),
+		"grown and removed": standbySizesOf(12 * kib),
+		"grown and shrunk":  standbySizesOf(12*kib, 8*kib),
+		"reordered":         {{Name: "d1", Size: 32 * kib}, {Name: "d0", Size: 8 * kib}},
+	}
+	for state, leave := range states {
+		for layout, disks := range layouts {
+			t.Run(state+"/"+layout, func(t *testing.T) {
+				s := replicaOn(t)
+				leave(t, s)
+				_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: disks})
+				must(t, err)
+				s.Close()
+				_, err = s.open(t.Context()) // as the next agent does
+				must(t, err)
+				var paths []string
+				for _, d := range disks {
+					paths = append(paths, s.replicaDisk(d.Name))
+					want := make([]byte, d.Size)
+					copy(want, bytes.Repeat([]byte{7}, map[string]int{"d0": 8 * kib, "d1": 16 * kib}[d.Name]))
+					if got, err := os.ReadFile(s.replicaDisk(d.Name)); err != nil || !bytes.Equal(got, want) {
+						t.Errorf("%s has %d bytes, want %d with its old data: %v", d.Name, len(got), d.Size, err)
+					}
+				}
+				slices.Sort(paths)
+				if found, err := filepath.Glob(filepath.Join(s.guest.Layout.Disks(), "*.raw")); err != nil || fmt.Sprint(found) != fmt.Sprint(paths) {
+					t.Errorf("the images are %v, want %v: %v", found, paths, err)
+				}
+			})
+		}
+	}
+}
+
+// TestGrowRequestNeverRebuilds: the replica of a stopped guest may still be in sync, so a
+// truncated image must stay an error until the owner has marked the replica outdated.
+func TestGrowRequestNeverRebuilds(t *testing.T) {
+	s := replicaOn(t)
+	if err := os.Truncate(s.replicaDisk("d0"), 4*kib); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(12*kib, 16*kib), Grow: true}); err == nil {
+		t.Error("the truncated image was accepted")
+	}
+	if _, err := s.open(t.Context()); err == nil {
+		t.Error("the truncated image can be opened for a failover")
+	}
+}

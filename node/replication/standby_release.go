@@ -1,0 +1,53 @@
+package replication
+
+import (
+	"context"
+	"time"
+
+	"vmctl/ha"
+)
+
+// releaseAfter is how long a stopped guest's last checkpoint stays. Checkpoints keep arriving
+// while a guest shuts down, and voiding each would make the owner send all memory again.
+const releaseAfter = 5 * time.Second
+
+// lastCheckpoint is a stopped guest's newest checkpoint, and when it was first seen.
+type lastCheckpoint struct {
+	epoch, sequence uint64
+	since           time.Time
+}
+
+// releaseImage voids the checkpoint of a stopped guest, which frees its memory image and ends its
+// standby: admission does not count stopped guests. The owner does so only for a guest that shuts
+// down by itself. The disks stay. pending is true while there is an image to release.
+func (s *StandbySide) releaseImage(ctx context.Context, last *lastCheckpoint) (pending bool) {
+	now := s.guest.Now()
+	if now.Replica == nil || !now.Dormant() {
+		*last = lastCheckpoint{}
+		return false
+	}
+	status, err := now.Replica.Status(ctx)
+	if err != nil || !status.Complete {
+		return false
+	}
+	if status.Epoch != last.epoch || status.Sequence != last.sequence {
+		*last = lastCheckpoint{status.Epoch, status.Sequence, time.Now()}
+	}
+	if time.Since(last.since) < releaseAfter {
+		return true
+	}
+	// The guest's record may be stale. The lease core decides whether a failover resumes it.
+	stopped := false
+	err = s.host.Inspect(ctx, func(c *ha.Core) {
+		known := c.StatusOf(ha.GuestID(s.guest.ID)).Guests
+		stopped = len(known) == 1 && !known[0].Run
+	})
+	if err == nil && stopped {
+		err = now.Replica.Void(ctx, status.Epoch, status.Sequence, "the guest was stopped")
+	}
+	if err != nil && ctx.Err() == nil {
+		s.guest.Log.Warn("cannot free the memory image of a stopped guest", "error", err)
+	}
+	last.since = time.Now()
+	return true
+}

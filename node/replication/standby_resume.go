@@ -1,0 +1,80 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/node/run"
+	"vmctl/node/state"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/snapshot/replica"
+	"vmctl/vm"
+	"vmctl/vm/guard"
+)
+
+// standbyBound bounds a takeover in a standby, which takes milliseconds.
+const standbyBound = 3 * time.Second
+
+// errNoStandby is no failure: there was none to use.
+var errNoStandby = errors.New("there was no standby")
+
+// byStandby resumes the guest in the standby that waits. After an error the standby is
+// gone, and the checkpoint as good as before unless it was used up.
+func (s *StandbySide) byStandby(ctx context.Context, epoch uint64, from replica.Checkpoint, held *checkpoint.Replica) (*state.Machine, error) {
+	w := s.waiting
+	if w == nil {
+		return nil, fmt.Errorf("%w: %s", errNoStandby, s.guest.Now().Standby)
+	}
+	ctx, cancel := context.WithTimeout(ctx, standbyBound)
+	defer cancel()
+	var err error
+	if end, ended := w.Ended(); ended {
+		err = fmt.Errorf("it stopped: %s", end)
+	} else if why := w.unfit(s.guest, from.RAMPath); why != "" {
+		err = errors.New(why)
+	} else if err = vm.WriteSeed(s.guest.Spec(), s.guest.Layout); err == nil { // it may have changed since
+		err = s.host.Runner.Resume(ctx, s.guest, w.Machine, epoch, s.saved(from, held))
+	}
+	if err != nil {
+		s.EndWaiting(err.Error())
+		return nil, fmt.Errorf("resume it in its standby: %w", err)
+	}
+	s.waiting = nil
+	s.tell("", "")
+	return w.Machine, nil
+}
+
+// byNewMachine loads a checkpoint into a new QEMU and lets it run if it ran.
+func (s *StandbySide) byNewMachine(ctx context.Context, epoch uint64, from replica.Checkpoint, held *checkpoint.Replica) (*state.Machine, error) {
+	return s.host.Runner.StartFrom(ctx, s.guest, epoch, s.saved(from, held), vm.Options{Replica: true})
+}
+
+// saved is a checkpoint as a guest goes on from it. Once the replica is activated the
+// checkpoint is used up.
+func (s *StandbySide) saved(from replica.Checkpoint, held *checkpoint.Replica) run.Saved {
+	return run.Saved{
+		Devices: from.Blob, RAM: from.RAMPath, Connections: from.Connections,
+		Captured: func() time.Time { return time.Now().Add(-from.Lost - s.stamps.age(from.Time, guard.Now(), time.Now())) },
+		Runs:     func() bool { return s.stateAfter(from) == string(vm.StateRunning) },
+		Final:    func(ctx context.Context) error { _, err := held.Activate(ctx); return err },
+	}
+}
+
+// stateAfter is the run state that a guest resumed from a checkpoint is to have, in
+// QEMU's words: what its user has said last holds.
+func (s *StandbySide) stateAfter(from replica.Checkpoint) string {
+	return stateAfter(s.guest.Now().Record, from)
+}
+
+func stateAfter(record records.Guest, from replica.Checkpoint) string {
+	switch {
+	case record.Paused == nil:
+		return from.RunState
+	case *record.Paused:
+		return string(vm.StatePaused)
+	}
+	return string(vm.StateRunning)
+}

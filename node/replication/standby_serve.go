@@ -1,0 +1,108 @@
+package replication
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/transport"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/snapshot/wire"
+)
+
+// Handlers serve the connections of guests' owners, by purpose.
+func (h *StandbyHost) Handlers() map[string]transport.Handler {
+	return map[string]transport.Handler{
+		records.PurposeDisks:      h.replicate((*checkpoint.Replica).ServeDisks),
+		records.PurposeCheckpoint: h.replicate((*checkpoint.Replica).ServeCheckpoints),
+		records.PurposeBoot:       h.serveBoot,
+		records.PurposeTrial:      h.serveTrial,
+		records.PurposeArrive:     h.serveArrival,
+		records.PurposePages:      h.servePages,
+	}
+}
+
+// find gives the guest that a connection is about.
+func (h *StandbyHost) find(hello wire.Hello) (*StandbySide, error) {
+	if s := h.Find(hello.Guest); s != nil {
+		return s, nil
+	}
+	h.Soon()
+	return nil, refuse(api.NotFound, "this node does not know the guest yet")
+}
+
+func refuse(code api.Code, format string, args ...any) error {
+	return &wire.Refused{Code: string(code), Message: fmt.Sprintf(format, args...)}
+}
+
+// replicate takes an owner's disk writes, or checkpoints, into the replica.
+func (h *StandbyHost) replicate(serve func(*checkpoint.Replica, context.Context, checkpoint.Stream) error) transport.Handler {
+	return func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+		conn.SetTimeouts(0, 10*time.Second)
+		var request records.OpenRequest
+		var replica *checkpoint.Replica
+		name := hello.Guest
+		err := transport.Answer(conn, &request, func() (any, error) {
+			s, err := h.find(hello)
+			if err != nil {
+				return nil, err
+			}
+			name = s.guest.Name()
+			if replica, err = s.prepare(ctx, ha.NodeID(hello.Node), request); err != nil {
+				return nil, err
+			}
+			if hello.Purpose == records.PurposeCheckpoint {
+				s.expect(ctx, replica)
+			}
+			if hello.Purpose != records.PurposeDisks || request.Grow {
+				return records.OpenAnswer{}, nil
+			}
+			says, err := replica.Says()
+			return records.OpenAnswer{Replica: says.Replica, Holds: says.Holds, Holes: says.Holes, Ledger: says.Ledger}, err
+		})
+		if err == nil && !request.Grow {
+			err = serve(replica, ctx, conn)
+		}
+		h.Runner.Log.Info("replication stream ended", "vm", name, "purpose", hello.Purpose, "reason", err)
+	}
+}
+
+// awaitRevision waits for the owner's record of the guest, which travels on another connection
+// than the request that depends on it.
+func (s *StandbySide) awaitRevision(ctx context.Context, want records.Revision) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record.Has(want) }) != nil {
+		return refuse(api.Conflict, "this node has not received the guest's current spec yet")
+	}
+	return nil
+}
+
+// prepare makes the replica ready for an owner's epoch.
+func (s *StandbySide) prepare(ctx context.Context, from ha.NodeID, request records.OpenRequest) (*checkpoint.Replica, error) {
+	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	// The heartbeat that tells the new epoch may come a little later.
+	if err := s.guest.Await(wait, func(s *state.State) bool { return s.Owner == from && s.Epoch >= request.Epoch }); err != nil {
+		return nil, refuse(api.Conflict, "this node does not know %s as the owner at epoch %d", from, request.Epoch)
+	}
+	if err := s.awaitSpec(wait, request); err != nil {
+		return nil, err
+	}
+	s.replica.Lock()
+	defer s.replica.Unlock()
+	now := s.guest.Now()
+	switch {
+	case now.Epoch != request.Epoch:
+		return nil, refuse(api.Conflict, "epoch %d is over; the current epoch is %d", request.Epoch, now.Epoch)
+	case now.Running():
+		return nil, refuse(api.Conflict, "the process of the former owner still runs")
+	case s.lateDisk() != "":
+		return nil, refuse(api.Conflict, "%s", s.lateDisk())
+	}
+	return s.reconcile(ctx, request)
+}

@@ -1,0 +1,42 @@
+package replication
+
+import (
+	"testing"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm"
+)
+
+// TestCandidateAfterABoot: after a boot of this host a replica counts if its disks were
+// whole and durable when the host went down. Its memory is gone, so that the guest is
+// booted.
+func TestCandidateAfterABoot(t *testing.T) {
+	for _, level := range []string{vm.ProtectRestart, vm.ProtectResume} {
+		for name, c := range map[string]struct{ rested, ready bool }{
+			"rested":     {true, true},
+			"written to": {false, false},
+		} {
+			s := keeper(t, "b")
+			s.guest.Change(func(g *state.State) { g.Record.Spec.Protection.Level = level })
+			s.put(func(p *records.Place) {
+				*p = records.Place{Replica: true, Prepared: 1, BootID: "an earlier one", Disks: []records.DiskSize{{Name: "disk0", Size: 1 << 20}}}
+			})
+			held, err := s.open(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			if c.rested {
+				if err := held.SayWhole(time.Now()); err != nil {
+					t.Fatal(err)
+				}
+			}
+			got := s.candidate(t.Context())
+			if got.Ready != c.ready || got.Epoch != 1 || !s.guest.Now().Bare {
+				t.Errorf("%s, %s: %+v, has no memory: %t", level, name, got, s.guest.Now().Bare)
+			}
+			s.Close()
+		}
+	}
+}

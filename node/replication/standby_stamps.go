@@ -1,0 +1,41 @@
+package replication
+
+import (
+	"slices"
+	"sync"
+	"time"
+)
+
+// stamps measures the age of checkpoints without comparing the clocks of two hosts, either of
+// which may be wrong. A checkpoint's stamp is the owner's wall clock in nanoseconds.
+type stamps struct {
+	mu       sync.Mutex
+	watching bool
+	last     int64
+	lags     []int64 // CLOCK_BOOTTIME at arrival less the stamp, of the newest checkpoints
+}
+
+// lagWindow is how many checkpoints count. The fastest shows the offset between the clocks.
+const lagWindow = 16
+
+// observe notes the stamp of the replica's newest checkpoint, or 0 if it has none.
+func (s *stamps) observe(stamp, boottime int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.watching && stamp != s.last && stamp != 0 { // the first one seen may have arrived long ago
+		s.lags = append(s.lags[max(0, len(s.lags)+1-lagWindow):], boottime-stamp)
+	}
+	s.watching, s.last = true, stamp
+}
+
+// age returns how long ago a checkpoint was captured. If this agent saw no checkpoint arrive,
+// it has to rely on the wall clocks.
+func (s *stamps) age(stamp, boottime int64, wall time.Time) time.Duration {
+	s.observe(stamp, boottime)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.lags) == 0 {
+		return max(0, wall.Sub(time.Unix(0, stamp)))
+	}
+	return time.Duration(max(0, boottime-stamp-slices.Min(s.lags)))
+}

@@ -1,0 +1,80 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/node/transport"
+	"vmctl/snapshot/wire"
+	"vmctl/vm"
+)
+
+// StandbyTrials has one state loaded at a time: that costs half a second of a CPU.
+type StandbyTrials struct {
+	place     vm.Place
+	installed *vm.Installed
+	loading   chan struct{} // has a token while one is loaded
+}
+
+// StandbyNewTrials loads states at a place.
+func StandbyNewTrials(place vm.Place, installed *vm.Installed) *StandbyTrials {
+	return &StandbyTrials{place: place, installed: installed, loading: make(chan struct{}, 1)}
+}
+
+// serveTrial loads the owner's trial state as this node would the guest's.
+func (h *StandbyHost) serveTrial(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+	conn.SetTimeouts(2*vm.TrialBound, 10*time.Second)
+	var id string
+	var question records.TrialQuestion
+	err := transport.Answer(conn, &question, func() (any, error) {
+		s, err := h.find(hello)
+		if err != nil {
+			return nil, err
+		}
+		// With a stale spec this node's QEMU would refuse a device that was just added.
+		if question.Spec != nil {
+			if err := s.awaitRevision(ctx, *question.Spec); err != nil {
+				return nil, err
+			}
+		}
+		id, err = h.Trials.installed.Identity()
+		return records.TrialSelf{QEMU: id}, err
+	})
+	if err != nil {
+		h.Runner.Log.Info("cannot test whether the peer can resume the guest", "error", err)
+		return
+	}
+	var state vm.State
+	err = transport.Answer(conn, &state, func() (any, error) {
+		s := h.Find(hello.Guest)
+		if s == nil {
+			return nil, refuse(api.NotFound, "this node does not know the guest any more")
+		}
+		err := h.Trials.load(ctx, vm.Shape(s.guest.Spec()), state)
+		if err != nil && !errors.Is(err, vm.ErrRefused) {
+			return nil, err
+		}
+		verdict := records.TrialVerdict{QEMU: id, Loads: err == nil}
+		if err != nil {
+			verdict.Reason = events.OneLine(err.Error())
+		}
+		return verdict, nil
+	})
+	if err != nil {
+		h.Runner.Log.Debug("the test is over", "vm", hello.Guest, "reason", err)
+	}
+}
+
+func (t *StandbyTrials) load(ctx context.Context, shape vm.Spec, state vm.State) error {
+	select {
+	case t.loading <- struct{}{}:
+		defer func() { <-t.loading }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	return vm.TrialLoad(ctx, t.place, shape, state)
+}

@@ -1,0 +1,217 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// A raw file that the user gave with path= becomes the replica in place, so the guest runs
+// from it again as soon as it comes back. A replica is always raw: that of a qcow2 file is a
+// file in the same directory, and the next owner on this node copies it back.
+
+// awaitSpec waits for the spec that a request is based on. The owner may have detached a user's
+// file and added another disk of the same name, whose replica must not overwrite that file.
+func (s *StandbySide) awaitSpec(ctx context.Context, request records.OpenRequest) error {
+	place := s.guest.Now().Place
+	switch {
+	case len(place.UserFiles) == 0:
+	case request.Spec != nil:
+		return s.awaitRevision(ctx, *request.Spec)
+	case place.Prepared != request.Epoch: // an older owner may not write a record in each epoch
+		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.Record.Epoch >= request.Epoch })
+	}
+	return nil
+}
+
+// detached returns the user's files that are no longer disks of the guest.
+func (s *StandbySide) detached(request records.OpenRequest) []records.UserFile {
+	now := s.guest.Now()
+	return slices.DeleteFunc(slices.Clone(now.Place.UserFiles), func(f records.UserFile) bool {
+		return f.In(now.Record.Spec) && hasDisk(request.Disks, f.Name)
+	})
+}
+
+// releaseDetached stops using the user's files that are no longer disks of the guest.
+func (s *StandbySide) releaseDetached(request records.OpenRequest) error {
+	if err := s.guest.ReinstateUserFiles(); err != nil {
+		return err
+	}
+	for _, f := range s.detached(request) {
+		s.closeLocked()
+		if err := errors.Join(s.Remove(), checkpoint.DiscardUndo(f.Path), s.restoreDivergedName(f)); err != nil {
+			return err
+		}
+		// Without Disks, a rebuild that is interrupted here is repeated.
+		if err := s.guest.WritePlace(func(p *records.Place) { p.ForgetUserFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
+			return err
+		}
+		name := s.guest.Name()
+		s.host.Journal.Record(events.Info, "disk-removed", name, fmt.Sprintf("%s is no longer disk %s of %s; the file stays, and may lack the last writes", f.Path, f.Name, name))
+	}
+	return nil
+}
+
+// restoreDivergedName gives a path= file its name back if an interrupted rebuild has set the file
+// aside. Otherwise the file would be deleted with the diverged disks.
+func (s *StandbySide) restoreDivergedName(f records.UserFile) error {
+	epoch := s.guest.Now().Place.Epoch
+	target, preserved := disk.Target(f.Path), s.keptName(f, epoch)
+	if epoch == 0 || !disk.Missing(target) || disk.Missing(preserved) {
+		return nil
+	}
+	for _, parent := range []string{s.guest.Layout.Disks(), s.keptDir(epoch)} {
+		if link := filepath.Join(parent, f.Name+movedMark+f.Format); linkTarget(link) == preserved {
+			if err := os.Remove(link); err != nil {
+				return err
+			}
+		}
+	}
+	return disk.Rename(preserved, target)
+}
+
+// replicaImage is replicaDisk with symbolic links resolved if the file is the user's. A link
+// anywhere else is not vmctl's, and is not followed.
+func (s *StandbySide) replicaImage(name string) string {
+	path := s.replicaDisk(name)
+	if f, _ := s.guest.Now().Place.UserFile(name); f.Path == path {
+		return disk.Target(path)
+	}
+	return path
+}
+
+// keptName is the name of the diverged content of a user's file.
+func (s *StandbySide) keptName(f records.UserFile, epoch uint64) string {
+	return fmt.Sprintf("%s.%s%d-%.8s", disk.Target(f.Path), keptPrefix, epoch, s.guest.ID)
+}
+
+// replicaUserFiles returns the user's files as a new replica has them. It can be repeated
+// until that result is stored.
+func (s *StandbySide) replicaUserFiles(place records.Place, request records.OpenRequest, reused []records.DiskSize) ([]records.UserFile, error) {
+	s.closeLocked()
+	handedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
+	files := slices.Clone(place.UserFiles)
+	for i := range files {
+		f := &files[i]
+		if f.Outdated {
+			f.Outdated = f.Format != vm.FormatRaw || hasDisks(place) || !f.Overwritable()
+			continue
+		}
+		if place.Epoch != 0 && !handedOver && !hasDisk(reused, f.Name) {
+			retained, err := s.retainDiverged(*f, place.Epoch)
+			if err != nil {
+				return nil, err
+			}
+			if !retained { // without a fingerprint nothing overwrites it
+				f.Outdated, f.Fingerprint = true, ""
+				continue
+			}
+		}
+		f.Fingerprint = disk.Fingerprint(f.Path)
+		f.Outdated = f.Format != vm.FormatRaw || !f.Overwritable()
+	}
+	return files, nil
+}
+
+// retainDiverged adds the content of a user's file to the kept disks of an epoch, without
+// copying it. It reports whether the file may be overwritten.
+func (s *StandbySide) retainDiverged(f records.UserFile, epoch uint64) (bool, error) {
+	target, kept := disk.Target(f.Path), s.keptName(f, epoch)
+	if disk.Missing(kept) {
+		if disk.Missing(target) {
+			return true, nil
+		}
+		// Nothing writes to a qcow2 file any more, so it can keep its name as well.
+		if f.Format == vm.FormatRaw || os.Link(target, kept) != nil {
+			if err := disk.Rename(target, kept); err != nil {
+				s.noted("disk-displaced", fmt.Sprintf("the replica of disk %s of %s is not in %s, which may have writes that the new owner never received and cannot be renamed: %v", f.Name, s.guest.Name(), f.Path, err))
+				return false, nil
+			}
+		}
+	}
+	dir := s.keptDir(epoch)
+	if disk.Missing(dir) {
+		dir = s.guest.Layout.Disks() // which gets that name next
+	}
+	err := os.MkdirAll(dir, 0o700)
+	if err == nil {
+		err = os.Symlink(kept, filepath.Join(dir, f.Name+movedMark+f.Format))
+	}
+	if err != nil && !errors.Is(err, os.ErrExist) {
+		return false, fmt.Errorf("keep the former owner's disk %s: %w", f.Path, err)
+	}
+	return true, errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(kept)))
+}
+
+// withUserFiles completes the list of a new replica's images. A disk in a user's file needs no
+// other image. Any other disk without one goes to the directory that the user chose for it.
+func (s *StandbySide) withUserFiles(moved []records.MovedDisk, place records.Place, files []records.UserFile) []records.MovedDisk {
+	moved = slices.Clone(moved)
+	add := func(former records.MovedDisk) {
+		if !slices.ContainsFunc(moved, func(d records.MovedDisk) bool { return d.Name == former.Name }) {
+			moved = append(moved, s.besideMoved([]records.MovedDisk{former})...)
+		}
+	}
+	for _, d := range place.Former {
+		add(d)
+	}
+	for _, f := range files {
+		if before, _ := place.UserFile(f.Name); !f.Outdated {
+			moved = slices.DeleteFunc(moved, func(d records.MovedDisk) bool { return d.Name == f.Name })
+		} else if !before.Outdated || !hasDisks(place) {
+			add(records.MovedDisk{Name: f.Name, Path: disk.Target(f.Path)})
+		}
+	}
+	return moved
+}
+
+// createUserFiles makes the user's files that a new replica lacks, with the owner and the
+// permissions that they had in a former epoch.
+func (s *StandbySide) createUserFiles(epoch uint64) error {
+	for _, f := range s.guest.Now().Place.UserFiles {
+		if f.Outdated || !disk.Missing(f.Path) {
+			continue
+		}
+		err := os.WriteFile(f.Path, nil, 0o600)
+		if err == nil { // the replica syncs only the directory of a symbolic link
+			err = disk.SyncDirectory(filepath.Dir(disk.Target(f.Path)))
+		}
+		if err != nil {
+			return fmt.Errorf("create the replica of disk %s: %w", f.Name, err)
+		}
+		if err := disk.CopyAccess(s.keptName(f, epoch), f.Path); err != nil {
+			s.guest.Log.Warn("cannot preserve the permissions of a disk", "error", err)
+		}
+	}
+	return nil
+}
+
+// vacate forgets a replica that was deleted, except where the user wants the disks if the guest
+// comes back.
+func (s *StandbySide) vacate() error {
+	place := s.guest.Now().Place
+	left := records.Place{UserFiles: slices.Clone(place.UserFiles), Former: place.Moved}
+	for i, f := range left.UserFiles {
+		if f.Outdated {
+			continue
+		}
+		if err := checkpoint.DiscardUndo(f.Path); err != nil {
+			return err
+		}
+		left.UserFiles[i].Outdated, left.UserFiles[i].Fingerprint = true, disk.Fingerprint(f.Path)
+	}
+	if err := s.guest.WritePlace(func(p *records.Place) { *p = left }); err != nil {
+		return err
+	}
+	return s.guest.ReinstateUserFiles()
+}

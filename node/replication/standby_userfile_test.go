@@ -1,0 +1,171 @@
+package replication
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm"
+)
+
+// lender is formerOwner, whose second disk is a raw file of the user's. It also returns that
+// file and its content.
+func lender(t *testing.T) (s *standbySide, path string, content []byte) {
+	s, dir := mover(t, vm.FormatRaw)
+	d := vm.Disk{Name: "d1", Path: filepath.Join(dir, "web-d1.raw"), Format: vm.FormatRaw}
+	s.guest.Change(func(s *state.State) {
+		s.Record.Epoch, s.Record.Spec.Disks = 4, []vm.Disk{s.Record.Spec.Disks[0], d}
+	})
+	s.put(func(p *records.Place) { p.UseUserFile(d) })
+	content, err := os.ReadFile(d.Path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s, d.Path, content
+}
+
+func wantContent(t *testing.T, path string, want []byte) {
+	t.Helper()
+	if data, err := os.ReadFile(path); err != nil || !bytes.Equal(data, want) {
+		t.Errorf("%s has lost its content: %v", path, err)
+	}
+}
+
+// The agent may die after each step that turns a diverged user's file into a replica.
+func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
+	for steps := range 3 {
+		t.Run(fmt.Sprint(steps, " steps"), func(t *testing.T) {
+			s, path, content := lender(t)
+			request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}
+			if steps > 0 {
+				if _, err := s.replicaUserFiles(s.place(), request, nil); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if steps > 1 {
+				if err := s.makeRoom(s.place(), request, false, nil); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if _, err := s.prepare(t.Context(), "b", request); err != nil {
+				t.Fatal(err)
+			}
+			if s.replicaDisk("d1") != path {
+				t.Errorf("the replica is in %s", s.replicaDisk("d1"))
+			}
+			if steps > 0 { // those steps set the file aside, as for one that cannot be reused
+				wantContent(t, filepath.Join(s.guest.Layout.State, keptPrefix+"3", "d1.moved.raw"), content)
+			} else if !bytes.Equal(s.exported(t, "d1"), content) {
+				t.Error("the export lacks the content of the user's file")
+			}
+			s.Close()
+			if err := s.RemoveOutside(); err != nil {
+				t.Fatal(err)
+			}
+			if !slices.Contains(names(t, filepath.Dir(path)), filepath.Base(path)) {
+				t.Error("the user's file was deleted with the guest")
+			}
+		})
+	}
+}
+
+// The new owner has replaced the disk by another one of the same name and size.
+func TestDetachedUserFileIsLeftAlone(t *testing.T) {
+	s, path, content := lender(t)
+	s.guest.Change(func(s *state.State) {
+		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
+	})
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}); err != nil {
+		t.Fatal(err)
+	}
+	if s.replicaDisk("d1") == path {
+		t.Error("the replica of another disk is in the user's file")
+	}
+	wantContent(t, path, content)
+}
+
+// The stream of a disk that replaced the user's file may arrive before the spec that says so.
+func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
+	s, path, content := lender(t)
+	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.Now().Record.Revision()}
+	request.Spec.Version++
+	if _, err := s.prepare(t.Context(), "b", request); err == nil {
+		t.Fatal("the replica was opened before the spec arrived")
+	}
+	s.guest.Change(func(s *state.State) {
+		s.Record.Version++
+		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
+	})
+	if _, err := s.prepare(t.Context(), "b", request); err != nil || s.replicaDisk("d1") == path {
+		t.Errorf("the replica is in %s: %v", s.replicaDisk("d1"), err)
+	}
+	wantContent(t, path, content)
+}
+
+func TestUserFileIsReplicaInPlaceAfterHandover(t *testing.T) {
+	s, path, content := lender(t)
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}); err != nil {
+		t.Fatal(err)
+	}
+	if kept, err := s.Kept(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.Kept) bool { return k.Epoch == 3 }) || err != nil {
+		t.Errorf("the replica is in %s; kept are %v, %v", s.replicaDisk("d1"), kept, err)
+	}
+	wantContent(t, path, content)
+}
+
+// The user takes the file for a leftover while it is the replica.
+func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
+	for name, other := range map[string][]byte{"deleted": nil, "replaced": []byte("another file of the user")} {
+		t.Run(name, func(t *testing.T) {
+			s, path, _ := lender(t)
+			request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}
+			first, err := s.prepare(t.Context(), "b", request)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if s.closeIfImageLost(); s.guest.Now().Replica != first {
+				t.Fatal("an intact replica was closed")
+			}
+			if err = os.Remove(path); err == nil && other != nil {
+				err = os.WriteFile(path, other, 0o600)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			if s.closeIfImageLost(); s.candidate(t.Context()).Ready || s.guest.Now().Replica != nil {
+				t.Error("a replica without its disk stays open")
+			}
+			if _, err := s.open(t.Context()); err == nil {
+				t.Error("a failover could open the replica")
+			}
+			second, err := s.prepare(t.Context(), "b", request)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if second.Content().Whole {
+				t.Error("the new replica counts as complete")
+			}
+			if inPlace := s.replicaDisk("d1") == path; inPlace != (other == nil) || filepath.Dir(s.replicaDisk("d1")) != filepath.Dir(path) {
+				t.Errorf("the new replica is in %s", s.replicaDisk("d1"))
+			}
+			if other != nil {
+				wantContent(t, path, other)
+			}
+		})
+	}
+}
+
+func TestDetachedUserFileGetsItsNameBack(t *testing.T) {
+	s, path, content := lender(t)
+	_, err := s.replicaUserFiles(s.place(), records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 8*kib)}, nil)
+	must(t, err)
+	_, err = s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8 * kib)})
+	must(t, err)
+	must(t, s.RemoveKept(s.keptOf(t, 3), "test"))
+	wantContent(t, path, content)
+}

@@ -1,0 +1,82 @@
+package replication
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"vmctl/node/records"
+	"vmctl/snapshot/replica"
+	"vmctl/vm"
+)
+
+// A standby is good only for the hardware and the very files it was started with.
+func TestMisfit(t *testing.T) {
+	spec := vm.Spec{Name: "web", CPUs: 1, Memory: 128 * vm.MiB}
+	other := spec
+	other.CPUs = 2
+	unlike := spec // in what makes no other machine
+	unlike.Standby, unlike.Isolation = new(bool), vm.IsolationStop
+	tests := map[string]struct {
+		spec   vm.Spec
+		ram    string
+		change func(disk string) error
+		says   string
+	}{
+		"fits":          {unlike, "ram", nil, ""},
+		"hardware":      {other, "ram", nil, "hardware"},
+		"full image":    {spec, "ram2", nil, "memory image"},
+		"disk grown":    {spec, "ram", func(disk string) error { return os.Truncate(disk, 8192) }, "was replaced"},
+		"disk gone":     {spec, "ram", os.Remove, "was replaced"},
+		"QEMU upgraded": {spec, "ram", func(disk string) error { return os.Rename(disk+".new", filepath.Join(filepath.Dir(disk), "qemu")) }, "was replaced"},
+		"disk replaced": {spec, "ram", func(disk string) error { return os.Rename(disk+".new", disk) }, "was replaced"},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			path := func(name string) string { return filepath.Join(dir, name) }
+			for _, file := range []string{"ram", "ram2", "disk", "disk.new", "qemu"} {
+				if err := os.WriteFile(path(file), make([]byte, 4096), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			s, err := newWaiting(spec, []string{path("ram"), path("disk"), path("qemu")})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if test.change != nil {
+				if err := test.change(path("disk")); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if got := s.misfit(test.spec, path(test.ram)); (got == "") != (test.says == "") || !strings.Contains(got, test.says) {
+				t.Errorf("%q", got)
+			}
+		})
+	}
+}
+
+// What the user has said last holds, whatever the guest was at the checkpoint.
+func TestStateAfterACheckpoint(t *testing.T) {
+	t.Parallel()
+	yes, no := true, false
+	for _, c := range []struct {
+		name string
+		said *bool
+		was  string
+		want string
+	}{
+		{"nothing said", nil, "running", "running"},
+		{"an agent that keeps no word", nil, "paused", "paused"},
+		{"paused since", &yes, "running", "paused"},
+		{"paused before", &yes, "paused", "paused"},
+		{"goes on since", &no, "paused", "running"},
+		{"goes on before", &no, "running", "running"},
+	} {
+
+		if got := stateAfter(records.Guest{Paused: c.said}, replica.Checkpoint{RunState: c.was}); got != c.want {
+			t.Errorf("%s: %s, want %s", c.name, got, c.want)
+		}
+	}
+}

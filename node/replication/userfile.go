@@ -1,0 +1,63 @@
+package replication
+
+import (
+	"context"
+	"slices"
+
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// A disk returns to the user's file by an ordinary move. The outdated file is renamed first,
+// and is deleted only when the disk is complete under its name.
+
+// background is a move or a verification that no user waits for.
+type background struct {
+	cancel context.CancelFunc
+	done   chan struct{}
+}
+
+// BeginBackground is Begin for a move that gives way to users' commands; see Preempt.
+func (s *Moves) BeginBackground(cancel context.CancelFunc) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.under {
+		return false
+	}
+	s.under, s.background = true, &background{cancel, make(chan struct{})}
+	return true
+}
+
+// Preempt cancels a background move, if there is one, and waits for its end.
+func (s *Moves) Preempt() {
+	s.mu.Lock()
+	move := s.background
+	s.mu.Unlock()
+	if move != nil {
+		move.cancel()
+		<-move.done
+	}
+}
+
+// vacate renames the user's outdated file, and returns the path at which its successor is made.
+func vacate(path string) (string, error) {
+	target := disk.Target(path)
+	if disk.Missing(target) {
+		return target, nil
+	}
+	if outdated := target + state.OutdatedSuffix; !disk.Missing(outdated) { // it is not this move's to delete
+		if err := disk.Rename(outdated, disk.UnusedPath(target+".old")); err != nil {
+			return "", err
+		}
+	}
+	return target, disk.Rename(target, target+state.OutdatedSuffix)
+}
+
+// useUserFile records that a disk is in the user's file, which no sweep may delete from then on.
+func useUserFile(p *records.Place, d vm.Disk) {
+	p.UseUserFile(d)
+	target := disk.Target(d.Path)
+	p.Unused = slices.DeleteFunc(slices.Clone(p.Unused), func(path string) bool { return path == target })
+}

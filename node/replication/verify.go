@@ -1,0 +1,228 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/snapshot/mirror"
+	"vmctl/snapshot/replica"
+	"vmctl/store"
+	"vmctl/vm"
+)
+
+// tellEvery is how often the progress of a verification is told.
+const tellEvery = 250 * time.Millisecond
+
+// alarmDiffers stands from when a replica that counted was found to differ until it
+// counts again.
+const alarmDiffers = "replica-differed"
+
+// Verify compares the guest's disks and memory with its replica, and waits for the repair of what
+// differs; gently leaves the disks and the link alone half of the time.
+func (s *Side) Verify(ctx context.Context, tell func(api.Verification), gently bool) (api.Verification, error) {
+	now, name := s.guest.Now(), s.guest.Name()
+	switch {
+	case now.Record.Spec.Protection.Level == vm.ProtectNone:
+		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the guest is not protected and has no replica", name).
+			WithHint("To protect it, use `vmctl vm set %s --protection resume`.", name)
+	case !now.Running():
+		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the guest is stopped", name).WithHint("Start it with `vmctl vm start %s`.", name)
+	case now.Protector == nil || now.Phase != state.Synced:
+		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.Phase).
+			WithHint("vmctl already compares such a replica. To wait for it, use `vmctl vm wait %s --state synced`.", name)
+	}
+	if gently {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithCancel(ctx)
+		this := &background{cancel, make(chan struct{})}
+		s.background.Store(this)
+		defer func() { cancel(); s.background.Store(nil); close(this.done) }()
+	} else if other := s.background.Load(); other != nil { // the user's comes first
+		other.cancel()
+		<-other.done
+	}
+	shown := false
+	defer func() {
+		if shown {
+			s.guest.Note(func(s *state.State) { s.Verifying = nil })
+		}
+	}()
+	return s.verify(ctx, now.Protector, func(v api.Verification) {
+		shown = true
+		s.guest.Note(func(s *state.State) { s.Verifying = &v })
+		tell(v)
+	}, gently)
+}
+
+func (s *Side) verify(ctx context.Context, p *checkpoint.Protector, tell func(api.Verification), gently bool) (api.Verification, error) {
+	name, began := s.guest.Name(), time.Now()
+	v := api.Verification{VM: name, State: api.VerifyComparing, Time: api.Time{Time: began}}
+	var told time.Time
+	step := began
+	found, err := p.Verify(ctx, func(now mirror.Verified) {
+		if len(now.Differs) > 0 {
+			s.differed(now.Differs)
+		} else if gently {
+			task.Pause(ctx, min(time.Since(step), time.Second)) // as long as the step before took
+			step = time.Now()
+		}
+		if time.Since(told) < tellEvery {
+			return
+		}
+		told = time.Now()
+		v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.HoleBytes = now.Compared, now.Total, now.Unsettled, now.Skipped
+		progress := v
+		if rate := float64(now.Compared-now.Skipped) / told.Sub(began).Seconds(); rate > 0 && told.Sub(began) > time.Second {
+			progress.BytesPerSecond, progress.RemainingSeconds = int64(rate), float64(now.Total-now.Compared)/rate
+		}
+		tell(progress)
+	})
+	v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.DifferedBytes = found.Compared, found.Total, found.Unsettled, found.Differed()
+	if v.HoleBytes = found.Skipped; len(found.Differs) > 0 {
+		v.State = api.VerifyRepairing
+	}
+	switch {
+	case errors.Is(err, mirror.ErrNotInSync), errors.Is(err, mirror.ErrBusy):
+		return v, api.Errorf(api.Conflict, "verify the replica of %s: %v", name, err).WithHint("Try again.")
+	case err != nil:
+		return v, err
+	case len(found.Differs) == 0:
+		v.State = api.VerifyEqual
+	default:
+		tell(v)
+		if err := s.awaitRepair(ctx, p, &v, tell); err != nil {
+			return v, err
+		}
+	}
+	s.noteVerified()
+	if err := s.verifyMemory(ctx, p, &v, tell, gently); err != nil {
+		return v, err
+	}
+	return v, s.keepVerified(v)
+}
+
+// verifyMemory adds the comparison of the guest's memory to that of its disks.
+func (s *Side) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *api.Verification, tell func(api.Verification), gently bool) error {
+	told, step := time.Now(), time.Now()
+	found, err := p.VerifyMemory(ctx, func(now checkpoint.MemoryVerified) {
+		if gently {
+			task.Pause(ctx, min(time.Since(step), time.Second))
+			step = time.Now()
+		}
+		if time.Since(told) >= tellEvery {
+			progress := *v
+			told, progress.State, progress.MemoryComparedBytes = time.Now(), api.VerifyComparing, now.Compared
+			tell(progress)
+		}
+	})
+	v.MemoryComparedBytes, v.MemoryDifferedBytes = found.Compared, found.Differed
+	if found.Differed > 0 {
+		s.host.Journal.Record(events.Warning, "replica-repaired", v.VM, fmt.Sprintf("%d bytes of the replica's memory of %s differed and are sent again; check the memory of the other host", found.Differed, v.VM))
+	}
+	if found.Differed > 0 || found.Missed {
+		v.State = api.VerifyRepaired
+	}
+	if errors.Is(err, replica.ErrNotNow) || errors.Is(err, replica.ErrLink) {
+		return api.Errorf(api.Conflict, "verify the replica of %s: %v", v.VM, err).WithHint("Try again.")
+	}
+	return err
+}
+
+// awaitRepair waits until the replica counts again. Compare and checkpoint are
+// the protector's business; it goes on whoever waits.
+func (s *Side) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *api.Verification, tell func(api.Verification)) error {
+	ticker := time.NewTicker(tellEvery)
+	defer ticker.Stop()
+	for {
+		now := s.guest.Now()
+		v.RepairedBytes, _ = p.Repaired()
+		switch {
+		case now.Protector != p:
+			return api.Errorf(api.Conflict, "verify the replica of %s: the guest stopped or moved before the repair was complete", v.VM).
+				WithHint("The replica is outdated until the repair is complete. See `vmctl vm show %s`.", v.VM)
+		case !now.Differs:
+			v.State = api.VerifyRepaired
+			return nil
+		}
+		tell(*v)
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// differed raises the alarm about a replica that is being repaired.
+func (s *Side) differed(ranges []mirror.Range) {
+	name := s.guest.Name()
+	s.guest.Note(func(s *state.State) { s.Differs = true })
+	s.host.Alarms.Set(alarmDiffers, name, true, fmt.Sprintf(
+		"the replica of %s was complete, but differs from the disks: %s. The replica is outdated now, and all data is compared again", name, rangesText(ranges)))
+}
+
+// repaired ends that alarm when the replica counts again, or, with a protector
+// of nil, when there is none any more.
+func (s *Side) repaired(p *checkpoint.Protector) {
+	var differs bool
+	s.guest.Note(func(s *state.State) { differs, s.Differs = s.Differs, false })
+	if !differs {
+		return
+	}
+	name := s.guest.Name()
+	if p != nil {
+		sent, ranges := p.Repaired()
+		s.host.Journal.Record(events.Warning, "replica-repaired", name, fmt.Sprintf("repaired %d bytes of the replica of %s: %s", sent, name, rangesText(ranges)))
+	}
+	s.host.Alarms.Set(alarmDiffers, name, false, "")
+}
+
+// rangesText lists the first ranges.
+func rangesText(ranges []mirror.Range) string {
+	const most = 16
+	var words []string
+	for i, r := range ranges {
+		if i == most {
+			words = append(words, fmt.Sprintf("and %d more", len(ranges)-most))
+			break
+		}
+		words = append(words, fmt.Sprintf("%s %d+%d", r.Disk, r.Offset, r.Length))
+	}
+	return strings.Join(words, ", ")
+}
+
+func (s *Side) keepVerified(v api.Verification) error {
+	record := records.Verified{Time: v.Time.Time, State: v.State, Compared: v.ComparedBytes, Differed: v.DifferedBytes, Repaired: v.RepairedBytes, Unsettled: v.UnsettledBytes}
+	err := s.host.DB.Update(func(tx *store.Tx) error {
+		_, err := records.Verifications.Put(tx, s.guest.ID, record)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("store the result of the verification of %s: %w", v.VM, err)
+	}
+	return nil
+}
+
+// LastVerified is the last complete verification; nil if there was none here.
+func (s *Side) LastVerified() *api.Verification {
+	var row store.Row[records.Verified]
+	err := s.host.DB.View(func(tx *store.Tx) (err error) {
+		row, err = records.Verifications.Get(tx, s.guest.ID)
+		return err
+	})
+	if err != nil {
+		return nil // also one that cannot be read: the next one writes it anew
+	}
+	r := row.Value
+	return &api.Verification{VM: s.guest.Name(), State: r.State, Time: api.Time{Time: r.Time}, ComparedBytes: r.Compared, TotalBytes: r.Compared,
+		DifferedBytes: r.Differed, RepairedBytes: r.Repaired, UnsettledBytes: r.Unsettled}
+}

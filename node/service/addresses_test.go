@@ -1,0 +1,32 @@
+package service
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+
+	"vmctl/vm"
+	"vmctl/vm/cloudinit"
+	"vmctl/vm/qga"
+)
+
+func TestAddressesOf(t *testing.T) {
+	spec := vm.Spec{
+		NICs:      []vm.NIC{{Type: vm.NICBridge, MAC: "52:54:00:ff:00:01"}, {Type: vm.NICUser, MAC: "52:54:00:ff:00:02"}},
+		CloudInit: &cloudinit.CloudInit{IP: []string{"fd00::5/64,10.0.0.5/24"}},
+	}
+	if got := addressesOf(spec, nil); !slices.Equal(got, []string{"10.0.0.5", "fd00::5"}) {
+		t.Errorf("as it was told: %q", got)
+	}
+	card := func(mac string, addresses ...string) (c qga.Card) {
+		c.MAC = mac
+		for _, a := range addresses {
+			c.Addresses = append(c.Addresses, netip.MustParseAddr(a))
+		}
+		return c
+	}
+	said := []qga.Card{card("", "127.0.0.1"), card("52:54:00:FF:00:01", "fe80::1", "2001:db8::1", "10.0.0.6"), card("52:54:00:ff:00:02", "10.0.2.15"), card("02:42:00:00:00:01", "172.17.0.1")}
+	if got := addressesOf(spec, said); !slices.Equal(got, []string{"10.0.0.6", "2001:db8::1"}) {
+		t.Errorf("as its agent says: %q", got)
+	}
+}

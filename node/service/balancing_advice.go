@@ -1,0 +1,139 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"vmctl/ha/scheduler"
+	"vmctl/node/admission"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/vm"
+)
+
+// Balancing implements api.Balancer.
+type Balancing struct {
+	Commands   *Commands
+	Agent      *api.Client // this node's
+	Alarms     *events.Alarms
+	Thresholds scheduler.Thresholds
+
+	states sync.Map // a spread.State by the name of its service
+}
+
+func settings[T any](b *Balancing, kind string) records.Settings[T] {
+	return records.Settings[T]{DB: b.Commands.DB, Kind: kind, Share: b.Commands.Exchange.Soon}
+}
+
+func (b *Balancing) auto() bool {
+	all, _ := settings[bool](b, "balance").All()
+	return all["auto"]
+}
+
+// SetAuto implements api.Balancer.
+func (b *Balancing) SetAuto(ctx context.Context, on bool) (api.Balance, error) {
+	if err := settings[bool](b, "balance").Set("auto", &on); err != nil {
+		return api.Balance{}, err
+	}
+	return b.Balance(ctx)
+}
+
+// Balance implements api.Balancer.
+func (b *Balancing) Balance(ctx context.Context) (api.Balance, error) {
+	return b.advise(ctx, time.Second)
+}
+
+// advise watches the load for a time if the history does not have it.
+func (b *Balancing) advise(ctx context.Context, watch time.Duration) (api.Balance, error) {
+	out := api.Balance{Auto: b.auto(), Hosts: []api.BalanceHost{}}
+	status, err := b.Commands.Status(ctx)
+	if err != nil {
+		return out, err
+	}
+	if out.Reason = b.hindrance(status); out.Reason != "" {
+		return out, nil
+	}
+	pair, seconds, err := b.measure(ctx, status, watch)
+	if err != nil && api.AsError(err).Code == api.NotFound {
+		out.Reason = "the other node has an earlier version of vmctl, which does not tell its load"
+		return out, nil
+	}
+	if err != nil {
+		return out, fmt.Errorf("measure the load of both hosts: %w", err)
+	}
+	advice, room := pair.Decide(time.Now()), b.Commands.Both()
+	out.Seconds, out.Reason, out.Stay = seconds, advice.Reason, advice.Stay
+	if advice.Guest >= 0 {
+		g := pair.Guests[advice.Guest]
+		out.VM, out.To, out.Bytes = g.Name, pair.Hosts[1-g.Host].Name, int64(g.Bytes)
+		room = moved(room, out.VM, out.To)
+	}
+	for i, h := range pair.Hosts {
+		need, fits := room.Fit(h.Name)
+		after := advice.After[i].Used
+		out.Hosts = append(out.Hosts, api.BalanceHost{
+			Name: h.Name, CPU: h.Used.CPU / h.Has.CPU, Memory: h.Used.Memory / h.Has.Memory, CPUAfter: after.CPU / h.Has.CPU, MemoryAfter: after.Memory / h.Has.Memory,
+			NeededBytes: int64(need.Memory), MemoryBytes: int64(room.Host(h.Name).Has.Memory), Fits: fits != nil && *fits,
+		})
+	}
+	return out, nil
+}
+
+// hindrance is why no guest moves, whatever the load.
+func (b *Balancing) hindrance(status api.Status) string {
+	c := b.Commands
+	switch {
+	case status.Cluster == nil || len(status.Cluster.Members) < 2:
+		return "this node has no peer"
+	case !c.Core.PeerHeard():
+		return "the other node does not answer"
+	case status.Node.Maintenance:
+		return "this node is in maintenance"
+	}
+	if err := c.Peer.Refusal(); err != nil {
+		return err.Error()
+	}
+	for _, g := range c.Guests.List() {
+		if g.Now().Record.Move != nil {
+			return g.Name() + " is being moved"
+		}
+	}
+	return ""
+}
+
+func moved(room admission.Pair, guest, to string) admission.Pair {
+	room.Guests = slices.Clone(room.Guests)
+	for i, g := range room.Guests {
+		if g.Spec.Name == guest {
+			room.Guests[i].Owner = to
+		}
+	}
+	return room
+}
+
+// balancingHeld is why a guest does not go to a host.
+func balancingHeld(v api.VM, spec vm.Spec, used api.GuestUsage, room admission.Pair, to string) string {
+	switch _, fits := moved(room, v.Name, to).Fit(to); {
+	case spec.Recovery.Pinned:
+		return "it is pinned"
+	case v.State != string(vm.StateRunning):
+		return "it is " + v.State
+	case used.Busy:
+		return "a command is at work on it"
+	case v.Filling != nil || v.Arriving != nil:
+		return "its disks or its memory are being copied"
+	case v.Protection.Level != vm.ProtectNone && v.Covered() != v.Protection.Level:
+		return "its replica is not ready"
+	case slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type != vm.NICBridge }):
+		return "a card of it belongs to its host"
+	case v.Protection.Level == vm.ProtectNone && slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Path != "" }):
+		return "a disk of it is a file of its host"
+	case fits == nil || !*fits:
+		return to + " alone could not hold it and all protected guests"
+	}
+	return ""
+}

@@ -1,0 +1,48 @@
+package service
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/admission"
+	"vmctl/node/api"
+	"vmctl/vm"
+)
+
+func TestHeld(t *testing.T) {
+	type facts struct {
+		v    api.VM
+		spec vm.Spec
+		used api.GuestUsage
+	}
+	for why, change := range map[string]func(*facts){
+		"pinned":              func(f *facts) { f.spec.Recovery.Pinned = true },
+		"paused":              func(f *facts) { f.v.State = "paused" },
+		"at work":             func(f *facts) { f.used.Busy = true },
+		"being copied":        func(f *facts) { f.v.Arriving = &api.Arriving{} },
+		"replica is not":      func(f *facts) { f.v.Protection.Level = vm.ProtectResume },
+		"belongs to its host": func(f *facts) { f.spec.NICs = []vm.NIC{{Type: vm.NICUser}} },
+		"a file of its host":  func(f *facts) { f.spec.Disks = []vm.Disk{{Path: "/dev/sdb"}} },
+		"b alone could not":   func(*facts) {}, // it is not known what b has
+	} {
+		f := facts{v: api.VM{Name: "web", State: "running", Protection: api.Protection{Level: vm.ProtectNone}}}
+		change(&f)
+		if got := balancingHeld(f.v, f.spec, f.used, admission.Pair{}, "b"); !strings.Contains(got, why) {
+			t.Errorf("%q, want %q", got, why)
+		}
+	}
+}
+
+// TestLastMove: one by hand, or a takeover, counts as one by load does.
+func TestLastMove(t *testing.T) {
+	var past []api.LoadPoint
+	for i, node := range []string{"b", "b", "a", "a"} {
+		past = append(past, api.LoadPoint{Time: api.Time{Time: time.Unix(int64(i+1), 0)}, Load: api.Load{Guests: []api.GuestLoad{{VM: "web", Node: node}, {VM: "db", Node: "b"}}}})
+	}
+	for tried, want := range map[int64]int64{0: 2, 3: 3} {
+		if got := lastMove(api.VM{Name: "web", Owner: "a"}, time.Unix(tried, 0), past); got.Unix() != want {
+			t.Errorf("tried at %d: %d, want %d", tried, got.Unix(), want)
+		}
+	}
+}

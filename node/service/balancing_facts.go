@@ -1,0 +1,95 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"vmctl/ha/scheduler"
+	"vmctl/node/api"
+	"vmctl/node/task"
+	"vmctl/vm"
+)
+
+// leastHistory is the shortest time of which the history, with its minutes, has a mean.
+const leastHistory = 2 * time.Minute
+
+func (b *Balancing) usage(ctx context.Context) ([2]api.NodeUsage, error) {
+	own, err := b.Agent.Usage(ctx)
+	other, failed := b.Agent.PeerUsage(ctx)
+	return [2]api.NodeUsage{own, other}, errors.Join(err, failed)
+}
+
+// measure finds the facts, and says of how many seconds the load of processors is the mean.
+func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.Duration) (p scheduler.Pair, seconds float64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, watch+20*time.Second)
+	defer cancel()
+	used, err := b.usage(ctx)
+	past, lost := api.Loads{Client: b.Agent}.History(ctx, time.Now().Add(-scheduler.Rest), api.MostLoadPoints)
+	tried, failed := settings[time.Time](b, "tried").All()
+	if err := errors.Join(err, lost, failed); err != nil {
+		return p, 0, err
+	}
+	recent := slices.DeleteFunc(slices.Clone(past.Points), func(p api.LoadPoint) bool { return len(p.Hosts) < 2 || time.Since(p.Time.Time) > b.Thresholds.Window })
+	if len(recent) == 0 || b.Thresholds.Window < leastHistory {
+		task.Pause(ctx, watch)
+		later, err := b.usage(ctx)
+		if err != nil {
+			return p, 0, err
+		}
+		recent = []api.LoadPoint{{Seconds: watch.Seconds()}}
+		recent[0].Add(used[0], later[0])
+		recent[0].Add(used[1], later[1])
+		used = later
+	}
+	busy := map[[2]string]float64{} // by host, and by guest
+	for _, point := range recent {
+		seconds += point.Seconds
+		for _, h := range point.Hosts {
+			busy[[2]string{h.Name}] += h.CPU * point.Seconds
+		}
+		for _, g := range point.Guests {
+			busy[[2]string{g.Node, g.VM}] += g.CPU * point.Seconds
+		}
+	}
+	p.Thresholds = b.Thresholds
+	room := b.Commands.Both()
+	for i, u := range used {
+		has := scheduler.Load{CPU: float64(max(u.Host.CPUs, 1)), Memory: float64(max(u.Host.MemoryBytes, 1))}
+		p.Hosts[i] = scheduler.Host{Name: u.Node, Has: has, Used: scheduler.Load{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}}
+		for _, v := range status.VMs {
+			g := b.Commands.Guests.Get(v.UUID)
+			if g == nil || v.Owner != u.Node {
+				continue
+			}
+			own := api.GuestUsage{Busy: true} // one that is off is kept apart all the same
+			if at := slices.IndexFunc(u.Guests, func(g api.GuestUsage) bool { return g.UUID == v.UUID }); at >= 0 {
+				own = u.Guests[at]
+			}
+			p.Guests = append(p.Guests, scheduler.BalanceGuest{
+				Name: v.Name, Host: i, Takes: scheduler.Load{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
+				Bytes: float64(copies(v, own)), Moved: lastMove(v, tried[v.Name], past.Points), Apart: g.Spec().Recovery.ApartFrom, Held: balancingHeld(v, g.Spec(), own, room, used[1-i].Node),
+			})
+		}
+	}
+	return p, seconds, nil
+}
+
+// copies is what a move sends. A guest with checkpoints sends its memory back afterwards.
+func copies(v api.VM, used api.GuestUsage) int64 {
+	if v.Protection.Level == vm.ProtectNone {
+		return used.ResidentBytes + used.DiskBytes
+	}
+	return used.ResidentBytes
+}
+
+// lastMove is when a guest was on the other host last, whoever has moved it, if that is after a time.
+func lastMove(v api.VM, last time.Time, past []api.LoadPoint) time.Time {
+	for _, point := range past {
+		if point.Time.After(last) && slices.ContainsFunc(point.Guests, func(g api.GuestLoad) bool { return g.VM == v.Name && g.Node != v.Owner }) {
+			last = point.Time.Time
+		}
+	}
+	return last
+}

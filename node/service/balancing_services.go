@@ -1,0 +1,125 @@
+package service
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/task"
+	"vmctl/vm"
+	"vmctl/vm/network"
+)
+
+// alarmService stands while an instance is down, or this node could not have an address.
+const alarmService = "service-degraded"
+
+const mostServices = 32
+
+func parse(s api.Service) (network.Service, error) {
+	return network.Parse(s.Bridge, s.Address, s.Gateway, s.Check, s.Ports, s.To)
+}
+
+// SetService implements api.Balancer.
+func (b *Balancing) SetService(_ context.Context, s api.Service) (api.Service, error) {
+	s.Node, s.Healthy, s.Problem = "", nil, ""
+	parsed, err := parse(s)
+	if vm.CheckName(s.Name) != nil {
+		err = errors.New("use a name of a-z, 0-9, '-' and '.'")
+	}
+	if err = cmp.Or(err, network.CheckBridge(s.Bridge)); err != nil {
+		return s, api.Errorf(api.Usage, "service %q: %v", s.Name, err)
+	}
+	all, err := settings[api.Service](b, "service").All()
+	if delete(all, s.Name); err != nil || len(all) >= mostServices {
+		return s, cmp.Or(err, error(api.Errorf(api.Conflict, "there are %d services, which is the most", mostServices)))
+	}
+	for _, other := range all {
+		if o, _ := parse(other); o.Address.Addr() == parsed.Address.Addr() {
+			return s, api.Errorf(api.Conflict, "service %s: %s has that address", s.Name, other.Name).WithHint("One service may have several ports.")
+		}
+	}
+	return s, settings[api.Service](b, "service").Set(s.Name, &s)
+}
+
+// RemoveService implements api.Balancer.
+func (b *Balancing) RemoveService(_ context.Context, name string) error {
+	if all, err := settings[api.Service](b, "service").All(); err == nil && all[name].Name == "" {
+		return api.Errorf(api.NotFound, "no service is named %q", name).WithHint("`vmctl balance service ls` lists them.")
+	}
+	return settings[api.Service](b, "service").Set(name, nil)
+}
+
+// Services implements api.Balancer.
+func (b *Balancing) Services(ctx context.Context, here bool) ([]api.Service, error) {
+	all, err := settings[api.Service](b, "service").All()
+	var theirs []api.Service
+	if !here && len(all) > 0 && b.Commands.Core.PeerHeard() {
+		bound, cancel := context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
+		theirs, _ = api.Loads{Client: b.Commands.PeerClient()}.Services(bound) // then no node is named
+	}
+	list := []api.Service{}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		s := all[name]
+		told, _ := b.states.Load(name)
+		state, _ := told.(network.State)
+		if s.Healthy, s.Problem = state.Healthy, state.Problem; state.Here {
+			s.Node = b.Commands.Node
+		} else if i := slices.IndexFunc(theirs, func(o api.Service) bool { return o.Name == name && o.Node != "" }); i >= 0 {
+			s = theirs[i]
+		}
+		list = append(list, s)
+	}
+	return list, err
+}
+
+// KeepServices has this node take part in each, until ctx ends.
+func (b *Balancing) KeepServices(ctx context.Context) {
+	type kept struct {
+		service *atomic.Pointer[network.Service]
+		stop    func()
+	}
+	running := map[string]kept{}
+	task.Every(ctx, time.Second, func() {
+		all, err := b.Services(ctx, true)
+		if err != nil {
+			return
+		}
+		for name, k := range running {
+			if !slices.ContainsFunc(all, func(s api.Service) bool { return s.Name == name }) {
+				k.stop()
+				delete(running, name)
+				b.states.Delete(name)
+			}
+		}
+		var problems []string
+		for _, s := range all {
+			parsed, err := parse(s)
+			if k, ok := running[s.Name]; err != nil {
+				s.Problem = err.Error()
+			} else if ok {
+				k.service.Store(&parsed)
+			} else {
+				service := new(atomic.Pointer[network.Service])
+				service.Store(&parsed)
+				running[s.Name] = kept{service, task.Start(ctx, func(ctx context.Context) {
+					network.Keep(ctx, b.Commands.Node, service.Load, func(state network.State) { b.states.Store(s.Name, state) })
+				})}
+			}
+			if s.Problem != "" {
+				problems = append(problems, fmt.Sprintf("service %s: %s", s.Name, s.Problem))
+			}
+		}
+		b.Alarms.Set(alarmService, "", len(problems) > 0, strings.Join(problems, "; "))
+	})
+	for _, k := range running {
+		k.stop()
+	}
+}

@@ -1,0 +1,141 @@
+package service
+
+import (
+	"path/filepath"
+	"slices"
+
+	"vmctl/ha/scheduler"
+	"vmctl/node/admission"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// hostOf is what a node of the cluster has for guests, as far as it has said so.
+func (c *Commands) hostOf(node string) admission.Host {
+	if node == c.Node {
+		return admission.Host{Name: node, Has: vm.Use{Memory: c.Host.Memory, Files: c.Files(), CPUs: c.Host.CPUs}, Known: c.Host.Memory > 0}
+	}
+	said, _ := c.Exchange.Said()
+	return admission.Host{Name: node, Has: vm.Use{Memory: vm.Size(said.Memory), Files: vm.Size(said.Files), CPUs: said.CPUs}, Known: said.Memory > 0}
+}
+
+// Files is how large the tmpfs of guests' memory is; 0: it is not known.
+func (c *Commands) Files() vm.Size {
+	size, err := disk.Total(c.RAMDir)
+	if err != nil {
+		return 0
+	}
+	return vm.Size(size)
+}
+
+// Both are the nodes of the cluster and all guests, for admission.
+func (c *Commands) Both() admission.Pair {
+	record, _ := c.Members.Current()
+	guests := c.Guests.List()
+	p := admission.Pair{Self: c.Node, Guests: make([]admission.Guest, 0, len(guests))}
+	for _, m := range record.Members {
+		p.Hosts = append(p.Hosts, c.hostOf(m.Name))
+	}
+	if len(p.Hosts) == 0 { // no cluster
+		p.Hosts = append(p.Hosts, c.hostOf(c.Node))
+	}
+	for _, g := range guests {
+		now := g.Now()
+		p.Guests = append(p.Guests, admission.Guest{Spec: now.Record.Spec, Owner: string(now.Owner), Wanted: (now.Wanted() || now.Running()) && !now.Gone})
+	}
+	for _, spec := range c.Making.Specs() {
+		p.Guests = append(p.Guests, admission.Guest{Spec: spec, Owner: c.Node})
+	}
+	return p
+}
+
+// admitHere refuses to run a guest that this host has no memory for.
+func (c *Commands) admitHere(word string, spec vm.Spec, force bool) (warnings []string, err error) {
+	admitted, err := c.Both().Here(word, spec, force)
+	c.tellForced(spec.Name, admitted)
+	return admitted.Warnings, err
+}
+
+// admitAlone refuses what would make the pair unable to go on with one node. A node without
+// a peer checks its own memory.
+func (c *Commands) admitAlone(word string, spec vm.Spec, force bool) (warnings []string, err error) {
+	if _, paired := c.Members.Peer(); !paired {
+		return c.admitHere(word, spec, force)
+	}
+	both := c.Both()
+	if text := both.Copies(spec, c.Memory, vm.Size(c.Budget.Reserve())); text != "" {
+		warnings = append(warnings, text)
+	}
+	admitted, err := both.Alone(word, spec, force)
+	c.tellForced(spec.Name, admitted)
+	return append(warnings, admitted.Warnings...), err
+}
+
+// admitDisks refuses a new guest whose disks do not fit on this host, or on the peer if
+// they are copied there.
+func (c *Commands) admitDisks(spec vm.Spec, images vm.Images, force bool) (warnings []string, err error) {
+	if err := images.Possible(spec, filepath.Join(c.StateDir, "vmctl.db")); err != nil {
+		return nil, specError(err)
+	}
+	free, err := c.Space.Free(c.StateDir)
+	if err != nil {
+		return nil, err
+	}
+	here, replica := images.Room(spec)
+	needs := []admission.Need{{Room: admission.Room{Node: c.Node, Free: free}, Takes: here}}
+	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
+		if said, heard := c.Exchange.Said(); heard != 0 && said.Grows { // an older agent may not say what it has
+			needs = append(needs, admission.Need{Room: admission.Room{Node: other.Name, Free: said.Room}, Takes: replica})
+		}
+	}
+	admitted, err := admission.Disks(spec.Name, needs, force)
+	c.tellForced(spec.Name, admitted)
+	return admitted.Warnings, err
+}
+
+// tellForced records what only the user's force has let pass.
+func (c *Commands) tellForced(guest string, admitted admission.Admitted) {
+	for _, text := range admitted.Forced {
+		c.Journal.Record(events.Warning, "overcommitted", guest, text+"; the user gave --force")
+	}
+}
+
+func isMember(clusterInfo cluster.Cluster, node string) bool {
+	return slices.ContainsFunc(clusterInfo.Members, func(m cluster.Member) bool { return m.Name == node })
+}
+
+// checkPlace refuses an order of starts and a home that cannot be, which only
+// the cluster knows. before is the spec that is replaced, or nil.
+func (c *Commands) checkPlace(word string, spec vm.Spec, before *vm.Spec) error {
+	if said, heard := c.Exchange.Said(); heard != 0 && !said.Holds && spec.Protection.Level == vm.ProtectFT {
+		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", word, spec.Name).
+			WithHint("Upgrade it first, or use protection resume.")
+	}
+	if said, heard := c.Exchange.Said(); heard != 0 && spec.Protection.Level != vm.ProtectNone {
+		if err := said.Understands(spec); err != nil {
+			return api.Errorf(api.Conflict, "%s %s: %v", word, spec.Name, err).WithHint("Until then the guest can do without protection.")
+		}
+	}
+	after := spec.Recovery.After
+	if before == nil || !slices.Equal(before.Recovery.After, after) {
+		known := map[string][]string{}
+		for _, g := range c.Guests.List() {
+			s := g.Spec()
+			known[s.Name] = s.Recovery.After
+		}
+		if problem := scheduler.CheckOrder(spec.Name, after, known); problem != "" {
+			return api.Errorf(api.Usage, "%s %s: %s", word, spec.Name, problem)
+		}
+	}
+	home := spec.Recovery.Home
+	if home == c.Node || before != nil && before.Recovery.Home == home {
+		return nil
+	}
+	if record, _ := c.Members.Current(); !isMember(record, home) {
+		return api.Errorf(api.Usage, "%s %s: the recovery home %q is not a node of this cluster", word, spec.Name, home)
+	}
+	return nil
+}

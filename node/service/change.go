@@ -1,0 +1,165 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/vm"
+)
+
+// Change implements api.Machines.
+func (c *Commands) Change(ctx context.Context, name string, change []byte, force bool) (api.VM, error) {
+	return Beside{c}.Refit(ctx, name, force, func(g *guest.Guest) (Refit, error) {
+		spec, err := vm.ChangeSpec(g.Spec(), change)
+		spec.Disks = storedDisks(spec.Disks, shownSpec(g).Disks, g.Spec().Disks)
+		return Refit{Spec: vm.Inherit(g.Spec(), spec)}, err
+	})
+}
+
+// Refit changes a guest as wish says, which is called when nobody else can.
+func (b Beside) Refit(ctx context.Context, name string, force bool, wish func(*guest.Guest) (Refit, error)) (api.VM, error) {
+	c := b.Commands
+	g, err := c.ownGuest(name)
+	if err != nil {
+		return api.VM{}, err
+	}
+	awaitMoved(ctx, g, c.Node)
+	g.Op.Lock()
+	defer g.Op.Unlock()
+	if err := refuseMoved("change", g, c.Node); err != nil {
+		return api.VM{}, err
+	}
+	old := g.Spec()
+	wanted, err := wish(g)
+	if err != nil {
+		return api.VM{}, err
+	}
+	spec, notes, err := c.changed(ctx, g, old, wanted)
+	if err != nil {
+		return api.VM{}, err
+	}
+	if spec.Protection.Level != vm.ProtectNone {
+		if err := refuseFilling("protect", g); err != nil {
+			return api.VM{}, err
+		}
+	}
+	addresses, err := c.Both().Addresses("change", spec, &old, force)
+	if err != nil {
+		return api.VM{}, err
+	}
+	c.tellForced(spec.Name, addresses)
+	warnings := append(notes, addresses.Warnings...)
+	if g.IsWanted() && (records.OtherHardware(old, spec) || spec.Protection.Level != old.Protection.Level) {
+		more, err := c.admitAlone("change", spec, force)
+		if err != nil {
+			return api.VM{}, err
+		}
+		warnings = append(warnings, more...)
+	}
+	if change := func() error { return b.store(ctx, g, old, spec) }; wanted.Around == nil {
+		err = change()
+	} else {
+		var more []string
+		more, err = wanted.Around(spec, change)
+		warnings = append(warnings, more...)
+	}
+	if err != nil {
+		return api.VM{}, specError(err)
+	}
+	if g.IsRunning() {
+		if err := vm.WriteSeed(spec, g.Layout); err != nil {
+			return api.VM{}, err
+		}
+	}
+	if spec.Protection.Level != vm.ProtectNone { // what was answered holds on the peer, too
+		if err := c.compareNow(ctx); err != nil {
+			g.Log.Info("the peer will learn of the change later", "reason", err)
+		}
+	}
+	c.Journal.Record(events.Info, "guest-changed", spec.Name, spec.Name+" changed")
+	warnings = append(warnings, c.warnUnfiltered(spec.Name, wanted.Spec.NICs, old.NICs)...)
+	v := c.view(ctx, g)
+	v.Warnings = append(warnings, heldInVain(spec)...)
+	return v, nil
+}
+
+// store has the guest be as a spec says.
+func (b Beside) store(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
+	if err := g.LoadCDs(ctx, spec); err != nil {
+		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, b.Node, err)
+	}
+	if err := guest.Refit(ctx, g, old, spec); err != nil {
+		return err
+	}
+	if spec.Protection.Level != old.Protection.Level {
+		err := b.Core.Request(ctx, func(id uint64) ha.Event {
+			return ha.SetLevel{ID: id, Guest: ha.GuestID(g.ID), Level: ha.Level(spec.Protection.Level)}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return g.Write(func(r *records.Guest) {
+		r.Spec = spec
+		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // else the peer deletes its new replica
+	})
+}
+
+// changed is the guest's spec with a change, if it may be made now.
+func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, wanted Refit) (_ vm.Spec, warnings []string, _ error) {
+	spec := wanted.Spec
+	if spec.Name != old.Name || spec.UUID != old.UUID {
+		return spec, nil, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change", old.Name)
+	}
+	host, tell := c.hostFor(ctx, spec)
+	host = c.withPeer(host)
+	if spec = spec.Defaults(host); spec.CPU != old.CPU {
+		spec = spec.Tailored(host)
+	}
+	if spec.Protection.Level == vm.ProtectFT && old.Protection.Level != vm.ProtectFT && old.UsesVhost() {
+		spec.Vhost = nil // the guest got it unasked, and ft rules it out
+	}
+	spec.CloudInit = spec.CloudInit.After(old.CloudInit)
+	if err := spec.ValidateChange(old, host); err != nil {
+		return spec, nil, err
+	}
+	asked := wanted.Spec
+	asked.Accel = spec.Accel
+	if err := asked.CheckAutoCPU(host); err != nil {
+		return spec, nil, err
+	}
+	protects := old.Protection.Level == vm.ProtectNone && spec.Protection.Level != vm.ProtectNone
+	if err := spec.CheckCPULevel(host); err != nil && (spec.CPU != old.CPU || spec.Accel != old.Accel || protects) {
+		return spec, nil, err
+	}
+	if text := asked.CPUWarning(host); text != "" {
+		warnings = append(warnings, text)
+	}
+	if spec.Firmware != old.Firmware || !reflect.DeepEqual([]any{spec.SecureBoot, spec.TPM}, []any{old.SecureBoot, old.TPM}) {
+		return spec, nil, api.Errorf(api.Usage, "change %s: firmware, Secure Boot and TPM are chosen when a guest is created", old.Name).
+			WithHint("Create a new guest with `--disk image=FILE`; `vmctl vm show %s` names the files of its disks.", old.Name)
+	}
+	if wanted.Around == nil && !vm.SameFiles(old, spec) {
+		return spec, nil, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
+			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
+	}
+	if records.OtherHardware(old, spec) {
+		if err := (Beside{c}).mayRefit(ctx, g, old, spec); err != nil {
+			return spec, nil, err
+		}
+	}
+	if spec.Recovery.Home == "" {
+		spec.Recovery.Home = c.Node // from before homes were kept
+	}
+	if err := c.checkPlace("change", spec, &old); err != nil {
+		return spec, nil, err
+	}
+	tell()
+	return spec, warnings, nil
+}

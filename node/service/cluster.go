@@ -1,0 +1,298 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/lease"
+	"vmctl/node/transport"
+	"vmctl/snapshot/wire"
+)
+
+// Init implements api.Clusters.
+func (c *Cluster) Init(ctx context.Context, name string) (api.Cluster, error) {
+	if err := c.Members.Found(name); err != nil {
+		return api.Cluster{}, err
+	}
+	c.Journal.Record(events.Info, "cluster-made", "", "cluster "+name+" created")
+	return c.Cluster(ctx)
+}
+
+// NewToken implements api.Clusters.
+func (c *Cluster) NewToken(context.Context) (api.Token, error) { return c.Members.NewToken() }
+
+// Join implements api.Clusters.
+func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, error) {
+	if err := transport.CheckAddr(addr, transport.NodePort); err != nil {
+		return api.Cluster{}, api.Errorf(api.Usage, "join: %v", err)
+	}
+	if _, paired := c.Members.Peer(); paired && !c.Core.PeerHeard() {
+		return c.meet(ctx, addr)
+	}
+	mode, err := c.enter(ctx, addr, token)
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	ctx = context.WithoutCancel(ctx) // this node is a member now, whoever still waits
+	if err := c.joinAnew(ctx); err != nil {
+		return api.Cluster{}, err
+	}
+	if err := c.pair(ctx); err != nil {
+		return api.Cluster{}, err
+	}
+	c.Journal.Record(events.Info, "cluster-joined", "", "joined the cluster through "+addr)
+	c.Exchange.Soon()
+	c.awaitPeer(ctx, mode)
+	return c.Cluster(ctx)
+}
+
+// enter makes this node a member, with the cluster's users, tokens and services in place of its own.
+func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.Mode, err error) {
+	defer c.Exchange.Hold()()
+	if mode, err = c.Members.Join(ctx, addr, token); err != nil {
+		return mode, err
+	}
+	had, err := c.Exchange.ForgetSettings()
+	if len(had) > 0 {
+		c.Journal.Record(events.Warning, "cluster-joined", "", "this node takes the users, tokens and services of the cluster, and forgets its own: "+strings.Join(had, ", "))
+	}
+	return mode, err
+}
+
+// meet finds the peer at another address: when both hosts have got new ones, neither can
+// tell the other.
+func (c *Cluster) meet(ctx context.Context, addr string) (api.Cluster, error) {
+	if err := c.Members.Meet(ctx, addr); err != nil {
+		return api.Cluster{}, err
+	}
+	c.Exchange.Soon()
+	c.awaitPeer(context.WithoutCancel(ctx), "")
+	return c.Cluster(ctx)
+}
+
+// joinBits is how many starts of an agent are told apart between two joins.
+const joinBits = 32
+
+// joinAnew makes the lease core that of a later incarnation than any that a node of
+// this name was in the cluster: peer and witness take the words of an earlier one for
+// old, and one that replaces a lost host counts its starts from one.
+func (c *Cluster) joinAnew(ctx context.Context) error {
+	record, _ := c.Members.Current()
+	var failed error
+	err := c.Core.Inspect(ctx, func(*ha.Core) {
+		failed = c.Self.Change(func(r *cluster.Own) { r.Boot = max(r.Boot, record.Joins<<joinBits) + 1 })
+		if failed == nil {
+			failed = c.coreAnew()
+		}
+	})
+	return errors.Join(err, failed)
+}
+
+// coreAnew puts another lease core in the place of the one there is. The decider has
+// to be held.
+func (c *Cluster) coreAnew() error {
+	if err := c.LoadCore(); err != nil {
+		return err
+	}
+	c.Alarms.Lapse()
+	c.Peer.Silent(false, "")
+	return nil
+}
+
+// joinBound is how long a join waits until the peer is heard and has said what it has
+// and what the third vote is.
+const joinBound = 3 * time.Second
+
+// awaitPeer lets who has just joined see the peer, and the third vote, as they will be
+// in a moment. A peer that is heard by an acknowledgement alone has not said the latter.
+func (c *Cluster) awaitPeer(ctx context.Context, mode ha.Mode) {
+	ctx, cancel := context.WithTimeout(ctx, joinBound)
+	defer cancel()
+	ticker := time.NewTicker(20 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		if _, told := c.Exchange.Said(); told > 0 && c.Core.PeerHeard() && (mode == "" || c.mode(ctx) == mode) {
+			return
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// mode is the third vote that the lease core knows of; empty: it does not answer.
+func (c *Cluster) mode(ctx context.Context) (mode ha.Mode) {
+	if c.Core.Inspect(ctx, func(c *ha.Core) { mode = c.Status().Cluster.Mode }) != nil {
+		return ""
+	}
+	return mode
+}
+
+// ServeJoin takes a node into the cluster.
+func (c *Cluster) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
+	var request transport.JoinRequest
+	err := transport.Answer(conn, &request, func() (any, error) {
+		reply, err := c.Members.Admit(request, conn.Remote(), c.mode(ctx))
+		if err != nil {
+			return nil, err
+		}
+		return reply, c.pair(ctx)
+	})
+	if err != nil {
+		c.Journal.Seldom(events.Warning, "join-refused", "", fmt.Sprintf("node %q cannot join: %v", request.Node, err))
+		return
+	}
+	c.Journal.Record(events.Info, "node-joined", "", request.Node+" joined the cluster")
+	c.Exchange.Soon()
+}
+
+// pair tells the lease core of both nodes. A configuration of theirs that is
+// newer, with a witness in it, comes with the first heartbeat.
+func (c *Cluster) pair(ctx context.Context) error {
+	record, _ := c.Members.Current()
+	if other, ok := c.Members.Peer(); ok { // what an earlier node of that name said is over
+		if err := c.Peer.Forget(other.Name); err != nil {
+			return err
+		}
+	}
+	c.doubtReplicas()
+	var nodes [2]ha.NodeID
+	for i, member := range record.Members {
+		nodes[i] = ha.NodeID(member.Name)
+	}
+	return c.configure(ctx, func(c *ha.Cluster) { c.Nodes = nodes })
+}
+
+// doubtReplicas has nobody count on the replicas of guests that are off: the other node
+// may be another host than it was. Those of guests that run are compared by its identity.
+func (c *Cluster) doubtReplicas() {
+	for _, g := range c.Guests.List() {
+		if now := g.Now(); now.Mine() && !now.Running() {
+			g.Doubt(c.Core)
+		}
+	}
+}
+
+// configure changes the lease core's configuration.
+func (c *Cluster) configure(ctx context.Context, change func(*ha.Cluster)) error {
+	var cluster ha.Cluster
+	if err := c.Core.Inspect(ctx, func(c *ha.Core) { cluster = c.Status().Cluster }); err != nil {
+		return err
+	}
+	before := cluster
+	change(&cluster)
+	if cluster == before {
+		return nil
+	}
+	cluster.Gen, cluster.By = cluster.Gen+1, ha.NodeID(c.Node)
+	return c.Core.Request(ctx, func(id uint64) ha.Event { return ha.SetCluster{ID: id, Cluster: cluster} })
+}
+
+// Cluster implements api.Clusters.
+func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
+	record, id := c.Members.Current()
+	if id == nil {
+		return api.Cluster{}, cluster.NoCluster("look at the cluster")
+	}
+	core, err := c.inspect(ctx)
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	out := api.Cluster{Name: id.ClusterName, ID: id.Cluster, Mode: string(core.Cluster.Mode), Self: c.Node}
+	both := c.Both()
+	for _, m := range record.Members {
+		member := api.Member{Name: m.Name, Addr: m.Addr, Reachable: true}
+		if m.Name != c.Node {
+			member.Reachable, member.SeenAgo = contactOf(core, core.PeerHeard)
+			member.State = c.Peer.Word()
+		}
+		has := both.Host(m.Name).Has
+		need, fits := both.Fit(m.Name)
+		member.CPUs, member.MemoryBytes = has.CPUs, int64(has.Memory)
+		member.FileBytes, member.NeededFileBytes = int64(has.Files), int64(need.Files)
+		member.NeededCPUs, member.NeededBytes, member.Fits = need.CPUs, int64(need.Memory), fits
+		out.Members = append(out.Members, member)
+	}
+	out.Bias, out.FenceDelaySeconds = string(core.Cluster.Bias), core.Cluster.FenceDelay.Seconds()
+	out.LeaseSeconds, out.TakeoverSeconds = time.Duration(core.Lease).Seconds(), time.Duration(core.Patience).Seconds()
+	if core.Cluster.Mode == ha.ModeWitness {
+		w, _ := record.Witness(core.Cluster.Witness)
+		out.Witness = &api.Witness{Name: w.Name, Addr: w.Addr}
+		out.Witness.Reachable, out.Witness.SeenAgo = contactOf(core, core.WitnessHeard)
+	}
+	return out, nil
+}
+
+// AddWitness implements api.Witnesses.
+func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witness, error) {
+	id := c.Members.Identity()
+	if id == nil {
+		return api.Witness{}, cluster.NoCluster("add a witness")
+	}
+	token, err := transport.ParseToken(text, transport.WitnessToken)
+	if err != nil {
+		return api.Witness{}, api.Errorf(api.Usage, "%v", err)
+	}
+	if err := transport.CheckAddr(addr, transport.WitnessPort); err != nil {
+		return api.Witness{}, api.Errorf(api.Usage, "add a witness: %v", err)
+	}
+	if err := c.mayChange(ctx, "add a witness"); err != nil {
+		return api.Witness{}, err
+	}
+	reply, err := id.Enrol(ctx, addr, token)
+	if err != nil {
+		return api.Witness{}, cluster.ConnectError(err, "Check that `vmctl witness run` runs there and that the port is open.", "`vmctl witness token` on the machine with that address prints its token.")
+	}
+	told := cluster.Witness{ID: transport.WitnessID(token.Fingerprint), Name: reply.Witness, Addr: addr, Fingerprint: token.Fingerprint}
+	if err := c.Members.AddWitnesses([]cluster.Witness{told}); err != nil {
+		return api.Witness{}, err
+	}
+	if c.Core.PeerHeard() { // it must know where the witness is before it is told to use it
+		if err := c.Exchange.Now(ctx); err != nil {
+			c.Log.Warn("the peer does not know the witness yet; it will learn of it later", "error", err)
+		}
+	}
+	err = c.configure(ctx, func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeWitness, ha.NodeID(told.ID) })
+	if err != nil {
+		return api.Witness{}, err
+	}
+	c.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s has the third vote now", told.Name, addr))
+	return api.Witness{Name: told.Name, Addr: addr, Reachable: true}, nil
+}
+
+// RemoveWitness implements api.Witnesses.
+func (c *Cluster) RemoveWitness(ctx context.Context) error {
+	cluster, err := c.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	if cluster.Witness == nil {
+		return api.Errorf(api.NotFound, "remove the witness: there is none")
+	}
+	if err := c.mayChange(ctx, "remove the witness"); err != nil {
+		return err
+	}
+	err = c.configure(ctx, func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeNone, "" })
+	if err == nil {
+		c.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: there is no automatic takeover when a node dies")
+	}
+	return err
+}
+
+// contactOf is when a voter was heard, for people.
+func contactOf(core ha.Status, heard ha.Time) (bool, *float64) {
+	if heard == 0 {
+		return false, nil
+	}
+	seconds := float64(core.Now-heard) / 1e9
+	return lease.Recently(core, heard), &seconds
+}

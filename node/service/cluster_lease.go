@@ -1,0 +1,85 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+)
+
+// SetLease implements api.Thirds: it changes how long a lease lasts, and with it how
+// soon a silent node's guests are taken over.
+func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Cluster, error) {
+	if c.Members.Identity() == nil {
+		return api.Cluster{}, cluster.NoCluster("set how long a lease lasts")
+	}
+	length := time.Duration(change.Seconds * float64(time.Second)).Round(time.Millisecond)
+	if length < ha.ShortestLease || length > ha.LongestLease {
+		return api.Cluster{}, api.Errorf(api.Usage, "a lease of %v: use a time from %v to %v", length, ha.ShortestLease, ha.LongestLease)
+	}
+	if length < cluster.ShortestLease {
+		if err := c.noWatchdog(ctx, length); err != nil {
+			return api.Cluster{}, err
+		}
+	}
+	if err := c.watchdogsInTime(ctx, length); err != nil {
+		return api.Cluster{}, err
+	}
+	if length == ha.DefaultTiming().Lease {
+		length = 0
+	}
+	err := c.configure(ctx, func(c *ha.Cluster) { c.Lease = length })
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	out, err := c.Cluster(ctx)
+	if err == nil {
+		c.Journal.Record(events.Info, "lease-changed", "", fmt.Sprintf("a lease lasts %g s from now on", out.LeaseSeconds))
+	}
+	return out, err
+}
+
+// watchdogsInTime refuses to shorten leases below what the watchdog of a node needs. A peer that
+// does not answer raises its own alarm later.
+func (c *Cluster) watchdogsInTime(ctx context.Context, length time.Duration) error {
+	if length >= c.Core.LeaseTime() {
+		return nil
+	}
+	nodes := []api.Node{c.Describe()}
+	if c.Core.PeerHeard() {
+		if status, err := c.PeerClient().Status(ctx); err == nil {
+			nodes = append(nodes, status.Node)
+		}
+	}
+	for _, node := range nodes {
+		if length.Seconds() < node.WatchdogLeaseSeconds {
+			return api.Errorf(api.Conflict, "a lease of %v: the watchdog %s of node %s needs at least %g s", length, node.Watchdog, node.Name, node.WatchdogLeaseSeconds).
+				WithHint("Use a longer lease, or a watchdog with a shorter timeout.")
+		}
+	}
+	return nil
+}
+
+// noWatchdog refuses leases so short that a watchdog would reset a healthy host.
+func (c *Cluster) noWatchdog(ctx context.Context, length time.Duration) error {
+	devices := map[string]string{c.Node: c.Watchdog(ctx)}
+	if other, paired := c.Members.Peer(); paired {
+		status, err := c.PeerClient().Status(ctx)
+		if err != nil {
+			return api.Errorf(api.Unreachable, "a lease of %v: node %s must answer first, because a host with a watchdog needs at least %v: %v",
+				length, other.Name, cluster.ShortestLease, err)
+		}
+		devices[other.Name] = status.Node.Watchdog
+	}
+	for node, device := range devices {
+		if device != "" {
+			return api.Errorf(api.Conflict, "a lease of %v: the watchdog %s of node %s needs at least %v", length, device, node, cluster.ShortestLease).
+				WithHint("Use a longer lease. Or take `watchdog` out of the config file of that node and restart its agent; guests that run there keep the watchdog until they are stopped.")
+		}
+	}
+	return nil
+}

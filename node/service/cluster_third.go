@@ -1,0 +1,177 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/lease"
+)
+
+// fenceCheckEvery is how often the fencing device is asked whether it would
+// work: a broken one should be known before it is needed.
+const fenceCheckEvery = 10 * time.Minute
+
+// SwitchOff executes a shot at the peer and tells the core what came of it.
+func (c *Cluster) SwitchOff(ctx context.Context, order ha.Fence) {
+	result := ha.Fenced{ID: order.ID, Err: "this node has no fencing device in its config file"}
+	if device := c.Fence; device != nil {
+		c.Journal.Record(events.Alarm, "fencing", "", fmt.Sprintf("%s is silent: switching it off with %s", order.Node, device.Agent))
+		err := device.Off(ctx, c.Log)
+		if ctx.Err() != nil {
+			return // the next agent orders its own shot
+		}
+		result.OK, result.Err = err == nil, ""
+		if err != nil {
+			result.Err = err.Error()
+		}
+	}
+	if result.OK {
+		c.Journal.Record(events.Warning, "fenced", "", fmt.Sprintf("%s is off, as %s confirmed", order.Node, c.Fence.Agent))
+	}
+	c.Core.Tell(result)
+}
+
+// CheckFence implements api.Thirds: it asks this node's device for the power of
+// the peer, and changes nothing.
+func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
+	check := api.FenceCheck{Node: c.Node}
+	other, _ := c.Members.Peer()
+	device := c.Fence
+	if other.Name == "" {
+		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no peer", c.Node).WithHint("See `vmctl cluster join --help`.")
+	}
+	if device == nil {
+		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no fencing device for its peer", c.Node).
+			WithHint("Add a section `fence:` to the config file of that node (see the example there), then restart its agent.")
+	}
+	check.Agent, check.Peer = device.Agent, other.Name
+	power, err := device.Verify(ctx, c.Log)
+	if errors.Is(err, cluster.ErrMissing) {
+		return check, api.Errorf(api.Failed, "the fence agent %s is not installed on node %s", device.Agent, c.Node).
+			WithHint("Install the package fence-agents there, or correct `agent` in the section `fence:` of its config file.")
+	}
+	if err != nil {
+		return check, api.Errorf(api.Failed, "the fencing device of node %s does not report whether %s is on: %v", c.Node, other.Name, err)
+	}
+	check.Power = power.String()
+	if power == cluster.Off && c.Core.PeerHeard() {
+		return check, api.Errorf(api.Failed, "the fencing device of node %s says that %s is off, but that node is on: the device belongs to another machine", c.Node, other.Name)
+	}
+	return check, nil
+}
+
+// WatchFence raises an alarm while the mode is fence and the device here would
+// not work.
+func (c *Cluster) WatchFence(ctx context.Context) {
+	const kind = "fence-unverified"
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	var checked time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		var mode ha.Mode
+		if c.Core.Inspect(ctx, func(c *ha.Core) { mode = c.Status().Cluster.Mode }) != nil {
+			return
+		}
+		if mode != ha.ModeFence {
+			c.Alarms.Set(kind, "", false, "")
+			checked = time.Time{}
+			continue
+		}
+		if time.Since(checked) < fenceCheckEvery {
+			continue
+		}
+		_, err := c.CheckFence(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		checked = time.Now()
+		text := ""
+		if err != nil {
+			text = err.Error()
+		}
+		c.Alarms.Set(kind, "", err != nil, text)
+	}
+}
+
+// SetMode implements api.Thirds: it changes who the third vote is.
+func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Cluster, error) {
+	other, paired := c.Members.Peer()
+	mode := ha.Mode(change.Mode)
+	switch {
+	case c.Members.Identity() == nil:
+		return api.Cluster{}, cluster.NoCluster("set the mode " + change.Mode)
+	case mode == ha.ModeWitness:
+		return api.Cluster{}, api.Errorf(api.Usage, "set the mode witness: add a witness instead").
+			WithHint("Use `vmctl witness add ADDR:PORT --token TOKEN`.")
+	case mode != ha.ModeNone && mode != ha.ModeFence && mode != ha.ModeBias:
+		return api.Cluster{}, api.Errorf(api.Usage, "set the mode %q: use none, fence or bias", change.Mode)
+	case mode == ha.ModeBias && change.Bias != c.Node && (change.Bias != other.Name || !paired):
+		return api.Cluster{}, api.Errorf(api.Usage, "set the mode bias: %q is not one of the two nodes", change.Bias).WithHint("Name the node with --bias NODE.")
+	case mode != ha.ModeNone && !paired:
+		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: this node has no peer yet", mode).WithHint("See `vmctl cluster join`.")
+	}
+	if err := c.mayChange(ctx, "set the mode "+change.Mode); err != nil {
+		return api.Cluster{}, err
+	}
+	if mode == ha.ModeFence {
+		if err := c.fencesWork(ctx, other.Name); err != nil {
+			return api.Cluster{}, err
+		}
+	}
+	err := c.configure(ctx, func(c *ha.Cluster) {
+		c.Mode, c.Witness, c.Bias, c.FenceDelay = mode, "", "", 0
+		switch mode {
+		case ha.ModeBias:
+			c.Bias = ha.NodeID(change.Bias)
+		case ha.ModeFence:
+			c.FenceDelay = time.Duration(change.DelaySeconds * float64(time.Second))
+		}
+	})
+	if err != nil {
+		return api.Cluster{}, err
+	}
+	texts := map[ha.Mode]string{
+		ha.ModeNone: "mode none: there is no automatic takeover when a node dies", ha.ModeFence: "mode fence: the other node switches a silent node off, then takes its guests over",
+		ha.ModeBias: "mode bias: only " + change.Bias + " takes guests over automatically",
+	}
+	c.Journal.Record(events.Warning, "mode-changed", "", texts[mode])
+	return c.Cluster(ctx)
+}
+
+// mayChange refuses to change a third vote while the peer is silent: what it owns
+// could not be taken over any more, and what is owned here not by it.
+func (c *Cluster) mayChange(ctx context.Context, what string) error {
+	core, err := c.inspect(ctx)
+	if err != nil {
+		return err
+	}
+	other, paired := c.Members.Peer()
+	if core.Cluster.Mode == ha.ModeNone || !paired || lease.Recently(core, core.PeerHeard) {
+		return nil
+	}
+	return api.Errorf(api.Unsafe, "%s: node %s is silent, and the current mode must still decide about its guests", what, other.Name).
+		WithHint("Wait until its guests are taken over, or bring %s back. If neither is possible, use `vmctl ha promote VM --confirm-peer-off`.", other.Name)
+}
+
+// fencesWork refuses a mode that would fail when it is needed.
+func (c *Cluster) fencesWork(ctx context.Context, other string) error {
+	if _, err := c.CheckFence(ctx); err != nil {
+		return err
+	}
+	if !c.Core.PeerHeard() {
+		return api.Errorf(api.Unreachable, "set the mode fence: node %s does not answer, so its fencing device cannot be checked", other)
+	}
+	_, err := c.PeerClient().CheckFence(ctx)
+	return err
+}

@@ -1,0 +1,339 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/task"
+	"vmctl/store"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// Create implements api.Machines.
+func (c *Commands) Create(ctx context.Context, spec vm.Spec, force bool) (api.VM, error) {
+	return Beside{c}.CreateNew(ctx, spec, force, nil)
+}
+
+// creation is how a guest is created.
+type creation struct {
+	fresh bool // it has never had hardware
+	force bool
+}
+
+// complete returns a valid spec with its defaults, and what the user should know about them.
+func (how creation) complete(asked vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, err error) {
+	if spec = asked.Defaults(host); how.fresh {
+		spec = spec.Tailored(host).Accelerated(asked, host)
+	}
+	if err := spec.Validate(host); err != nil {
+		return spec, nil, err
+	}
+	switch err := spec.CheckCPULevel(host); {
+	case err != nil && how.fresh:
+		return spec, nil, err
+	case err != nil: // a backup must come back on whatever host is left
+		warnings = append(warnings, events.OneLine(err.Error())+". The guest boots without these features")
+	}
+	asked.Accel = spec.Accel
+	if text := asked.CPUWarning(host); text != "" {
+		warnings = append(warnings, text)
+	}
+	return spec, warnings, nil
+}
+
+// create is Create. fill, if not nil, writes to the disks of the guest before there is one.
+func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill func(context.Context, vm.Layout) error) (api.VM, error) {
+	force := how.force
+	if err := c.refusesGuests("create", spec.Name); err != nil {
+		return api.VM{}, err
+	}
+	taken, err := isTaken(ctx, c, spec.UUID)
+	if err != nil {
+		return api.VM{}, err
+	}
+	if taken {
+		spec.UUID = ""
+	}
+	if how.fresh {
+		c.awaitPeerCPU(ctx)
+	}
+	host, tell := c.hostFor(ctx, spec)
+	host = c.withPeer(host)
+	asked := spec.NICs
+	if spec.Recovery.Home == "" {
+		spec.Recovery.Home = c.Node
+	}
+	spec, notes, err := how.complete(spec, host)
+	if err != nil {
+		return api.VM{}, err
+	}
+	if err := c.Starts.Try(ctx, spec); err != nil {
+		return api.VM{}, api.Errorf(api.Usage, "create %s: %v", spec.Name, err).WithHint("To see what this host lacks, use `vmctl doctor`.")
+	}
+	release := c.Hold()
+	defer func() { release() }()
+	if err := c.refusesGuests("create", spec.Name); err != nil { // it may have changed meanwhile
+		return api.VM{}, err
+	}
+	if c.Core.PeerHeard() {
+		// The peer may know a guest of this name that we do not know yet.
+		if err := c.Exchange.Now(ctx); err != nil {
+			c.Log.Info("cannot exchange the list of guests with the peer before a guest is created", "error", err)
+		}
+	}
+	for _, g := range c.Guests.List() {
+		if g.Name() == spec.Name || g.ID == spec.UUID {
+			refused := api.Errorf(api.Conflict, "create %s: a guest with that name or UUID already exists: %s on node %s", spec.Name, g.Name(), g.OwnerName())
+			if g.Name() != spec.Name {
+				refused = refused.WithHint("Leave out the `uuid` of the spec, and the guest gets one of its own.")
+			}
+			return api.VM{}, refused
+		}
+	}
+	for _, other := range c.Making.Specs() {
+		if other.Name == spec.Name || other.UUID == spec.UUID {
+			return api.VM{}, api.Errorf(api.Conflict, "create %s: a guest with that name or UUID is being made: %s", spec.Name, other.Name)
+		}
+	}
+	if err := c.checkPlace("create", spec, nil); err != nil {
+		return api.VM{}, err
+	}
+	if err := c.Both().Define("create", spec, c.RAMDir); err != nil {
+		return api.VM{}, err
+	}
+	images, err := vm.FindImages(ctx, spec, c.Host)
+	if err != nil {
+		return api.VM{}, specError(err)
+	}
+	if err := (Beside{c}).CheckUserDisks("create "+spec.Name, spec.Disks...); err != nil {
+		return api.VM{}, err
+	}
+	warnings, err := c.admit(spec, images, force)
+	if err != nil {
+		return api.VM{}, err
+	}
+	former, _, err := last(c, spec.UUID)
+	if err != nil {
+		return api.VM{}, err
+	}
+	g := c.Guests.New(spec)
+	if former > 0 {
+		g = c.Guests.Again(spec, former+2) // the next one may be the peer's
+	}
+	here, _ := images.Room(spec)
+	defer c.Space.Hold(c.StateDir, here.Now, func() int64 { return TakenIn(g.Layout.Part()) })()
+	if short := c.Space.Short(); short > 0 && here.Now > 0 && !force { // a guest has been promised it since
+		return api.VM{}, api.Errorf(api.Unsafe, "create %s: its disks take %v at once, and node %s has promised its room to guests that are being moved there: it lacks %v",
+			spec.Name, vm.Size(here.Now), c.Node, vm.Size(short)).WithHint("Try again when they are there.")
+	}
+	files := append(c.Guests.UsedDisks(""), c.Making.Files()...)
+	made := c.Making.Begin(spec, vm.Files(spec, g.Layout, false))
+	release() // its disks may take hours
+	err = vm.Create(ctx, spec, g.Layout, c.Host, images, files, fill)
+	release = c.Hold()
+	made()
+	if err != nil {
+		return api.VM{}, specError(err)
+	}
+	if c.Self.Maintenance() {
+		warnings = append(warnings, fmt.Sprintf("node %s has gone into maintenance meanwhile: %s stays there, and is off", c.Node, spec.Name))
+	}
+	if err := g.Label((&Register{Commands: c}).whose()); err != nil {
+		return api.VM{}, errors.Join(err, vm.Remove(g.Layout))
+	}
+	// A client that leaves now leaves a whole guest behind, not half of one.
+	if err := c.register(context.WithoutCancel(ctx), g); err != nil {
+		return api.VM{}, err
+	}
+	c.Journal.Record(events.Info, "guest-created", spec.Name, fmt.Sprintf("%s created: CPUs %d, memory %v, protection %s", spec.Name, spec.CPUs, spec.Memory, spec.Protection.Level))
+	tell()
+	if err := c.contest(ctx, g); err != nil {
+		return api.VM{}, err
+	}
+	if taken {
+		warnings = append(warnings, "the UUID in the spec is that of a removed guest, of which not everybody has heard, so "+spec.Name+" has another one: "+spec.UUID)
+	}
+	if lacks := peerLacks(c, g); lacks != "" {
+		warnings = append(warnings, lacks)
+	}
+	warnings = slices.Concat(warnings, notes, c.warnUnfiltered(spec.Name, asked, nil))
+	v := c.view(ctx, g)
+	v.Warnings = append(warnings, heldInVain(spec)...)
+	return v, nil
+}
+
+// awaitPeerCPU gives a peer that has just started the time to probe its CPU, so that a new guest's
+// hardware does not depend on who was quicker.
+func (c *Commands) awaitPeerCPU(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	for asked := false; c.Core.PeerHeard() && ctx.Err() == nil; asked = true {
+		said, heard := c.Exchange.Said()
+		if reports := said.Understands(vm.Spec{Queues: 2}) == nil; said.QEMU.TCG.Known() || heard != 0 && !reports {
+			return
+		}
+		if asked {
+			task.Pause(ctx, 100*time.Millisecond)
+		}
+		if c.Exchange.Now(ctx) != nil {
+			return
+		}
+	}
+}
+
+// peerLacks says why the peer could not take a protected guest over that it was just told of;
+// empty: it could.
+func peerLacks(c *Commands, g *guest.Guest) string {
+	other, _ := c.Members.Peer()
+	said, _ := c.Exchange.Said()
+	if lacks := said.Lacks[g.ID]; lacks != "" && g.Spec().Protection.Level != vm.ProtectNone {
+		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), other.Name, lacks)
+	}
+	return ""
+}
+
+// admit refuses a new guest that does not fit the pair.
+func (c *Commands) admit(spec vm.Spec, images vm.Images, force bool) (warnings []string, err error) {
+	if spec.Protection.Level != vm.ProtectNone { // others are asked about when they start
+		if warnings, err = c.admitAlone("create", spec, force); err != nil {
+			return nil, err
+		}
+		if _, paired := c.Members.Peer(); paired {
+			warnings = append(warnings, c.Both().Slow(spec)...)
+		}
+	}
+	addresses, err := c.Both().Addresses("create", spec, nil, force)
+	if err != nil {
+		return nil, err
+	}
+	c.tellForced(spec.Name, addresses)
+	disks, err := c.admitDisks(spec, images, force)
+	return slices.Concat(images.Warnings(spec), warnings, addresses.Warnings, disks), err
+}
+
+// contest finds out whether the peer made a guest of the same name in the same
+// moment: both nodes give way to the lower UUID, before either has started its
+// guest for the user.
+func (c *Commands) contest(ctx context.Context, g *guest.Guest) error {
+	if !c.Core.PeerHeard() {
+		c.Exchange.Soon()
+		return nil
+	}
+	if err := c.Exchange.Now(ctx); err != nil {
+		c.Log.Info("cannot exchange the list of guests with the peer after a guest was created", "error", err)
+		return nil
+	}
+	for _, other := range c.Guests.List() {
+		if other.Name() != g.Name() || other.ID >= g.ID {
+			continue
+		}
+		if err := c.Remove(context.WithoutCancel(ctx), g.ID, true); err != nil {
+			return err
+		}
+		return api.Errorf(api.Conflict, "create %s: node %s created a guest with that name at the same moment", g.Name(), other.OwnerName())
+	}
+	return nil
+}
+
+// register stores a new guest and makes this node its owner. On failure
+// nothing of the guest is left.
+func (c *Commands) register(ctx context.Context, g *guest.Guest) error {
+	record := g.Now().Record
+	var former *records.Guest // a removed one that had the UUID
+	err := c.DB.Update(func(tx *store.Tx) error {
+		for row, err := range records.Guests.Prefix(tx, "") {
+			if err == nil && !row.Value.Removed && row.Value.Spec.Name == record.Spec.Name {
+				err = api.Errorf(api.Conflict, "create %s: a guest with that name already exists: %s", record.Spec.Name, row.Key)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		if row, err := records.Guests.Get(tx, g.ID); err == nil && row.Value.Removed {
+			former = &row.Value
+			_, err := records.Guests.Put(tx, g.ID, record)
+			return err
+		}
+		_, err := records.Guests.Create(tx, g.ID, record)
+		return err
+	})
+	if err != nil {
+		return errors.Join(err, vm.Remove(g.Layout))
+	}
+	g.Place(ha.NodeID(c.Node), record.Epoch)
+	c.Guests.Add(g)
+	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.Own{ID: id, Record: ha.Record{Guest: guest, Level: ha.Level(record.Spec.Protection.Level), Epoch: record.Epoch}}
+	})
+	if err == nil {
+		return nil
+	}
+	g.Forget()
+	<-g.Cleaned()
+	return errors.Join(err, c.DB.Update(func(tx *store.Tx) error {
+		if former != nil { // the other node may not know yet that it is removed
+			_, err := records.Guests.Put(tx, g.ID, *former)
+			return err
+		}
+		return records.Guests.Remove(tx, g.ID)
+	}))
+}
+
+// specError gives vm's errors the codes users see.
+func specError(err error) error {
+	if errors.Is(err, disk.ErrTooLarge) {
+		return api.Errorf(api.Usage, "%v", err).WithHint("Make the disk smaller, or put the agent's --state-dir on a file system that allows larger files: ext4 up to 16 TiB, XFS and btrfs up to 8 EiB.")
+	}
+	codes := []struct {
+		is   error
+		code api.Code
+	}{
+		{disk.ErrFetched, api.Unsafe}, {disk.ErrReserve, api.Conflict},
+		{vm.ErrBadSpec, api.Usage}, {vm.ErrInUse, api.Conflict}, {vm.ErrExists, api.Conflict}, {vm.ErrRunning, api.Conflict},
+		{vm.ErrStopped, api.Conflict}, {vm.ErrNotFound, api.NotFound}, {os.ErrNotExist, api.Usage}, {vm.ErrNoRoom, api.Conflict},
+	}
+	for _, c := range codes {
+		if errors.Is(err, c.is) {
+			return &api.Error{Code: c.code, Message: err.Error()}
+		}
+	}
+	return err
+}
+
+// ownGuest finds a guest that this node owns.
+func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
+	g, err := c.Guests.Named(name)
+	if err != nil {
+		return nil, err
+	}
+	if g.Now().Owner == "" {
+		return nil, api.Errorf(api.Conflict, "it is not known which node owns %s", name).
+			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` there takes the guest back, and `vmctl vm rm %s --force` removes it.", name, name)
+	}
+	if !g.IsMine() {
+		return nil, api.Errorf(api.Conflict, "%s belongs to node %s now", g.Name(), g.OwnerName()).WithHint("Try again.")
+	}
+	return g, nil
+}
+
+// refusesGuests is why no guest is made or started here by hand.
+func (c *Commands) refusesGuests(verb, name string) error {
+	switch record := c.Self.Current(); {
+	case record.Down:
+		return api.Errorf(api.Conflict, "%s %s: node %s is being shut down", verb, name, c.Node)
+	case record.Maintenance:
+		return api.Errorf(api.Conflict, "%s %s: node %s is in maintenance", verb, name, c.Node).
+			WithHint("To end maintenance, use `vmctl node maintenance off` on that node.")
+	}
+	return nil
+}

@@ -1,0 +1,81 @@
+package service
+
+import (
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/state/statetest"
+	"vmctl/vm"
+	"vmctl/vm/guard"
+)
+
+// TestNobodyWaitsForDisksOfAMovedGuest: while they are made durable, as its move ends, a
+// command for the guest can be under way. A disk that nobody writes to is opened for as long
+// as it takes: that is when it is looked at.
+func TestNobodyWaitsForDisksOfAMovedGuest(t *testing.T) {
+	disk := filepath.Join(t.TempDir(), "disk")
+	if err := syscall.Mkfifo(disk, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	on := statetest.New(t, "a")
+	on.Want(vm.Disk{Name: "d0", Path: disk, Format: vm.FormatRaw})
+	on.Change(func(s *state.State) {
+		s.Record.Move = &records.Move{From: "b", Protection: vm.Protection{Level: vm.ProtectNone}}
+	})
+	g := &guest.Guest{Guest: on.Guest}
+	m := &Migration{Commands: &Commands{Node: "a"}}
+	g.Op.Lock() // of that command
+	ended := make(chan error, 1)
+	go func() { ended <- m.giveBack(g) }()
+	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
+		writer, err := os.OpenFile(disk, os.O_WRONLY|syscall.O_NONBLOCK, 0) // if it is being opened to be read
+		if err == nil {
+			writer.Close()
+			break
+		}
+		if time.Now().After(deadline) {
+			t.Error("the disks wait for the command")
+			break
+		}
+	}
+	on.Change(func(s *state.State) { s.Gone = true })
+	g.Op.Unlock()
+	<-ended
+}
+
+// TestHasArrived: a move is over when the guest runs, is not to run, or does not start, and
+// not before its takeover is.
+func TestHasArrived(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*state.State)
+		want   bool
+	}{
+		"it is about to start":      {func(*state.State) {}, false},
+		"it runs":                   {func(s *state.State) { s.Machine = &state.Machine{} }, true},
+		"it is frozen":              {func(s *state.State) { s.Machine, s.Deadline = &state.Machine{}, 1 }, false},
+		"it is off":                 {func(s *state.State) { s.Record.Run = false }, true},
+		"it is off, without lease":  {func(s *state.State) { s.Record.Run, s.Deadline = false, 0 }, false},
+		"it does not start":         {func(s *state.State) { s.Failure = "no room" }, true},
+		"it is not tried any more":  {func(s *state.State) { s.Place.GaveUp = "no room" }, true},
+		"it is tried again":         {func(s *state.State) { s.Failure, s.Starting = "no room", true }, false},
+		"it waits for its takeover": {func(s *state.State) { s.Failure, s.Taking = "no room", &ha.TakeOver{} }, false},
+		"it is the other node's":    {func(s *state.State) { s.Owner, s.Failure = "b", "no room" }, false},
+		"it was not moved":          {func(s *state.State) { s.Record.Move, s.Failure = nil, "no room" }, false},
+	} {
+		g := statetest.New(t, "a")
+		g.Change(func(s *state.State) {
+			s.Record.Run, s.Record.Move, s.Deadline = true, &records.Move{From: "b"}, guard.Forever
+			c.change(s)
+		})
+		if got := hasArrived(g.Now()); got != c.want {
+			t.Errorf("%s: %t", name, got)
+		}
+	}
+}

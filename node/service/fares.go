@@ -1,0 +1,42 @@
+package service
+
+import (
+	"context"
+	"fmt"
+
+	"vmctl/ha"
+	"vmctl/node/lease"
+	"vmctl/vm/guard"
+)
+
+// fares says, behind why something failed, what has become of a guest that was to go on as
+// before, and what to do; empty: it does. One that is moved needs a lease for that time,
+// protected or not, and nobody gives it one while its host is cut off from both others.
+func (o *move) fares() (text, hint string) {
+	g := o.guest
+	ctx, cancel := context.WithTimeout(context.Background(), moveAsk)
+	defer cancel()
+	_ = g.AwaitSettled(ctx)
+	now, name := g.Now(), g.Name()
+	hint = fmt.Sprintf("%s continues by itself as soon as the peer or the witness answers. See `vmctl ha why %s`.", name, name)
+	switch left := float64(now.Deadline-guard.Now()) / 1e9; {
+	case !now.Running() && now.Wanted() && now.Failure != "":
+		return "; " + now.Failure, ""
+	case !now.Running():
+		return "", ""
+	case isFrozen(ctx, g):
+		return "; it is frozen there, because " + Unleased, hint
+	case now.Deadline != guard.Forever && o.alone(ctx):
+		return fmt.Sprintf("; neither the peer nor the witness answers, so that it will be frozen there in %.1f s, when its lease ends", max(left, 0)), hint
+	}
+	return "", ""
+}
+
+// alone says whether this node hears nobody who could give a lease.
+func (o *move) alone(ctx context.Context) (alone bool) {
+	err := o.Commands.Core.Inspect(ctx, func(c *ha.Core) {
+		now := c.Status()
+		alone = !lease.Recently(now, now.PeerHeard) && !lease.Recently(now, now.WitnessHeard)
+	})
+	return err == nil && alone
+}

@@ -1,0 +1,137 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/task"
+)
+
+// KeptHere is what this node tells the other of kept disks, by guest.
+func (c *Commands) KeptHere() map[string][]records.Kept {
+	all := map[string][]records.Kept{}
+	for _, g := range c.Guests.List() {
+		list, err := g.Standby.Kept()
+		if err != nil {
+			g.Log.Warn("cannot show the kept disks", "error", err)
+		}
+		if len(list) > 0 {
+			all[g.ID] = list
+		}
+	}
+	return all
+}
+
+// keptView is what is kept of a guest on both nodes, as far as is known here.
+func (c *Commands) keptView(g *guest.Guest) []api.Kept {
+	list, err := g.Standby.Kept()
+	if err != nil {
+		g.Log.Warn("cannot show the kept disks", "error", err)
+	}
+	var view []api.Kept
+	add := func(node string, list []records.Kept) {
+		for _, k := range list {
+			view = append(view, api.Kept{Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since}, ReplicaComplete: k.Whole, Blocks: k.Blocks, Inexact: k.Inexact})
+		}
+	}
+	add(c.Node, list)
+	add(c.Peer.KeptOf(g.ID))
+	return view
+}
+
+// RemoveKept implements api.Machines: an operator has looked at the disks, or
+// does without.
+func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, here bool) error {
+	g, err := c.Guests.Named(name)
+	if err != nil {
+		return err
+	}
+	list, err := g.Standby.Kept()
+	if err != nil {
+		return err
+	}
+	for _, k := range list {
+		if k.Epoch == epoch {
+			defer c.Exchange.Soon()
+			return g.Standby.RemoveKept(k, "by the user")
+		}
+	}
+	_, theirs := c.Peer.KeptOf(g.ID)
+	there := slices.ContainsFunc(theirs, func(k records.Kept) bool { return k.Epoch == epoch })
+	switch {
+	case !there || here:
+		return api.Errorf(api.NotFound, "remove kept disks of %s: there are none of epoch %d", name, epoch).WithHint("`vmctl vm kept %s` lists them.", name)
+	case !c.Core.PeerHeard():
+		return api.Errorf(api.Unreachable, "remove kept disks of %s: they are on the peer, and the peer does not answer", name)
+	}
+	if err := c.PeerClient().RemoveKept(ctx, g.ID, epoch, true); err != nil {
+		return err
+	}
+	if err := c.Exchange.Now(ctx); err != nil { // what is gone is not shown any more
+		c.Log.Info("cannot exchange the list of guests with the peer after kept disks were removed", "error", err)
+	}
+	return nil
+}
+
+// ExportKept implements api.KeptExporter.
+func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExportOptions, tell func(api.KeptExport)) (result api.KeptExport, err error) {
+	g, err := c.Guests.Named(name)
+	if err != nil {
+		return result, err
+	}
+	list, err := g.Standby.Kept()
+	if err != nil {
+		return result, err
+	}
+	what, isWanted := "export kept disks of "+g.Name(), func(k records.Kept) bool { return k.Epoch == o.Epoch }
+	i := slices.IndexFunc(list, isWanted)
+	peer, theirs := c.Peer.KeptOf(g.ID)
+	switch info, err := os.Stat(o.Directory); {
+	case i < 0 && slices.ContainsFunc(theirs, isWanted):
+		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are on node %s", what, o.Epoch, peer).WithHint("Run the command there.")
+	case i < 0:
+		return result, api.Errorf(api.NotFound, "%s: there are none of epoch %d", what, o.Epoch).WithHint("`vmctl vm kept %s` lists them.", name)
+	case !list[i].Blocks:
+		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are images already, in %s", what, o.Epoch, list[i].Path)
+	case !filepath.IsAbs(o.Directory) || err != nil || !info.IsDir():
+		return result, api.Errorf(api.Usage, "%s: %q is not a directory on node %s", what, o.Directory, c.Node)
+	}
+	result.VM = g.Name()
+	var told time.Time
+	result.Files, result.Exact, err = g.Standby.ExportKept(ctx, list[i], o.Directory, func(done, total int64) {
+		if result.DoneBytes, result.TotalBytes = done, total; time.Since(told) > time.Second/4 {
+			told = time.Now()
+			tell(result)
+		}
+	})
+	if err != nil {
+		return result, api.Errorf(api.Failed, "%s: %v", what, err)
+	}
+	result.Done = true
+	c.Journal.Record(events.Info, "kept-exported", g.Name(), fmt.Sprintf("exported the kept disks of %s, epoch %d, to %s", g.Name(), o.Epoch, o.Directory))
+	return result, nil
+}
+
+// pruneEvery is how often kept disks are looked at.
+const pruneEvery = 10 * time.Second
+
+// KeepPruning prunes now and then, until ctx ends.
+func (c *Commands) KeepPruning(ctx context.Context) {
+	for _, g := range c.Guests.List() {
+		g.Standby.SweepKept()
+	}
+	task.Every(ctx, pruneEvery, func() {
+		for _, g := range c.Guests.List() {
+			_, elsewhere := c.Peer.KeptOf(g.ID)
+			g.Standby.Prune(c.KeptPolicy, elsewhere, func() bool { return g.Whole(ctx) })
+		}
+	})
+}

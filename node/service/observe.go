@@ -1,0 +1,132 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"slices"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/guest"
+)
+
+// List implements api.Machines: the owner's own word for its guests where it
+// can be had.
+func (c *Commands) List(ctx context.Context) ([]api.VM, error) {
+	guests := c.Guests.List()
+	var theirs map[string]api.VM
+	if ctx.Value(fromPeer{}) == nil && slices.ContainsFunc(guests, func(g *guest.Guest) bool { return !g.IsMine() }) {
+		theirs = c.peersView(ctx)
+	}
+	list := make([]api.VM, len(guests))
+	Each(len(guests), func(i int) {
+		v, ok := theirs[guests[i].ID]
+		if !ok || guests[i].IsMine() {
+			v = c.view(ctx, guests[i])
+		}
+		v.Spec = nil
+		list[i] = v
+	})
+	return list, nil
+}
+
+type fromPeer struct{}
+
+// FromPeer marks the requests of the peer's agent. List answers them without asking the peer back.
+func FromPeer(ctx context.Context) context.Context { return context.WithValue(ctx, fromPeer{}, true) }
+
+// peersView is what the peer says of its guests, by UUID; empty if it cannot be
+// asked.
+func (c *Commands) peersView(ctx context.Context) map[string]api.VM {
+	views := map[string]api.VM{}
+	if !c.Core.PeerHeard() {
+		return views
+	}
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	peer := c.PeerClient()
+	defer peer.Close()
+	if said, _ := c.Exchange.Said(); said.Lists {
+		list, _ := peer.VMs(ctx) // without an answer its guests are shown as unknown
+		for _, v := range list {
+			if v.Owner == v.Node {
+				views[v.UUID] = v
+			}
+		}
+		return views
+	}
+	for _, g := range c.Guests.List() {
+		if g.IsMine() {
+			continue
+		}
+		v, err := peer.VM(ctx, g.ID)
+		if err != nil && api.AsError(err).Code == api.NotFound {
+			continue // it has not heard of the guest yet
+		}
+		if err != nil {
+			break
+		}
+		if v.Owner == v.Node {
+			views[g.ID] = v
+		}
+	}
+	return views
+}
+
+// Show implements api.Machines.
+func (c *Commands) Show(ctx context.Context, name string) (api.VM, error) {
+	g, err := c.Guests.Named(name)
+	if err != nil {
+		return api.VM{}, err
+	}
+	return c.view(ctx, g), nil
+}
+
+// Status implements api.Observer.
+func (c *Commands) Status(ctx context.Context) (api.Status, error) {
+	vms, err := c.List(ctx)
+	if err != nil {
+		return api.Status{}, err
+	}
+	status := api.Status{Node: c.Describe(), VMs: vms}
+	if cluster, err := c.Cluster.Cluster(ctx); err == nil {
+		status.Cluster = &cluster
+	}
+	status.Protected, status.Summary = summary(status)
+	return status, nil
+}
+
+// Events implements api.Observer.
+func (c *Commands) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[api.Event, error] {
+	if filter.Peer {
+		return peersEvents(ctx, c, filter)
+	}
+	c.Journal.Flush()
+	return c.Journal.Events(ctx, filter)
+}
+
+// errEnough ends a stream that nobody reads any more.
+var errEnough = errors.New("no more events are wanted")
+
+func peersEvents(ctx context.Context, c *Commands, filter api.EventFilter) iter.Seq2[api.Event, error] {
+	filter.Peer = false
+	return func(yield func(api.Event, error) bool) {
+		if _, paired := c.Members.Peer(); !paired {
+			return
+		}
+		if !c.Core.PeerHeard() {
+			yield(api.Event{}, api.Errorf(api.Unreachable, "read the events of the other node: it does not answer"))
+			return
+		}
+		err := c.PeerClient().Events(ctx, filter, func(event api.Event) error {
+			if !yield(event, nil) {
+				return errEnough
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, errEnough) {
+			yield(api.Event{}, err)
+		}
+	}
+}

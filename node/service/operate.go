@@ -1,0 +1,301 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/ha/scheduler"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/state"
+	"vmctl/vm"
+)
+
+// StopBound is how long a guest has to shut itself down, unless the user says otherwise.
+const StopBound = time.Minute
+
+// Act implements api.Operator.
+func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option api.Option) (api.VM, error) {
+	g, err := c.ownGuest(name)
+	if err != nil {
+		return api.VM{}, err
+	}
+	hastened := verb == api.Kill && guest.Hasten(ctx, g)
+	g.Op.Lock()
+	defer g.Op.Unlock()
+	if verb != api.Stop && verb != api.Kill {
+		if err := refuseFrozen(ctx, g, string(verb)); err != nil {
+			return api.VM{}, err
+		}
+	}
+	var warnings []string
+	acts := map[api.Verb]func(context.Context, *guest.Guest, time.Duration) error{
+		api.Start: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
+			warnings, err = c.start(ctx, g, option.Force)
+			return err
+		},
+		api.Stop: func(ctx context.Context, g *guest.Guest, bound time.Duration) (err error) {
+			warnings, err = c.stop(ctx, g, bound)
+			return err
+		},
+		api.Kill: c.kill, api.Reset: c.reset,
+		api.Pause: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
+			if err = keepsStill(g); err == nil {
+				warnings, err = c.setPaused(ctx, g, true)
+			}
+			return err
+		},
+		api.Unpause: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
+			warnings, err = c.setPaused(ctx, g, false)
+			return err
+		},
+	}
+	if err := acts[verb](ctx, g, option.Bound); err != nil && !(hastened && g.IsMine() && !g.IsRunning()) {
+		return api.VM{}, specError(err)
+	}
+	v := c.view(ctx, g)
+	v.Warnings = warnings
+	return v, nil
+}
+
+// refuseFrozen refuses at once what a guest whose lease has ended cannot do: its QEMU
+// answers nobody.
+func refuseFrozen(ctx context.Context, g *guest.Guest, what string) error {
+	if !isFrozen(ctx, g) {
+		return nil
+	}
+	return api.Errorf(api.Conflict, "%s %s: it is frozen, because %s", what, g.Name(), Unleased).
+		WithHint("It continues by itself when it has a lease again. `vmctl ha why %s` says what you can do.", g.Name())
+}
+
+func isFrozen(ctx context.Context, g *guest.Guest) bool {
+	m := g.Now().Machine
+	return m != nil && IsFrozen(ctx, m.Guard())
+}
+
+// start wants the guest to run and waits until it does.
+func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warnings []string, err error) {
+	if g.IsRunning() && g.IsWanted() { // else it takes back a stop that its user broke off
+		return nil, api.Errorf(api.Conflict, "start %s: it is running", g.Name())
+	}
+	if err := refuseCopying("start", g); err != nil {
+		return nil, err
+	}
+	if err := c.refusesGuests("start", g.Name()); err != nil {
+		return nil, err
+	}
+	if err := c.leaseable(ctx, g); err != nil {
+		return nil, err
+	}
+	// What follows the end before is decided by the wish of then, not by this one.
+	if err := g.AwaitSettled(ctx); err != nil {
+		return nil, err
+	}
+	wanted := g.IsWanted()
+	err = c.orderStart(ctx, g, func() (err error) {
+		warnings, err = c.admitAlone("start", g.Spec(), force)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return warnings, c.awaitUp(ctx, g, wanted, guest.StartBound)
+}
+
+// orderStart marks a guest as wanted if admit allows it. Concurrent starts are admitted one
+// after the other, so that two guests are not promised the same memory.
+func (c *Commands) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
+	c.starts.Lock()
+	defer c.starts.Unlock()
+	if err := admit(); err != nil {
+		return err
+	}
+	g.Change(func(s *state.State) { s.Hold, s.Restarts, s.Failure = time.Time{}, nil, "" })
+	c.Planner.Tell(scheduler.Ordered{ID: ha.GuestID(g.ID)})
+	return g.SetRun(ctx, true)
+}
+
+// awaitUp waits until a guest that the user started runs. The wish of one that
+// failed is taken back, unless it stood before: then it is tried on.
+func (c *Commands) awaitUp(ctx context.Context, g *guest.Guest, wanted bool, bound time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, bound)
+	defer cancel()
+	var failure string
+	err := g.Await(ctx, func(s *state.State) bool { failure = s.Failure; return s.Running() || failure != "" })
+	if err == nil && failure == "" {
+		return nil
+	}
+	if failure == "" {
+		failure = "it did not run after " + bound.String()
+	}
+	if !wanted {
+		if err := c.kill(context.WithoutCancel(ctx), g, 0); err != nil {
+			c.Log.Warn("cannot undo a failed start", "error", err)
+		}
+	}
+	return api.Errorf(api.Failed, "start %s: %s", g.Name(), failure)
+}
+
+// leaseable waits a moment for a lease and says what is missing.
+func (c *Commands) leaseable(ctx context.Context, g *guest.Guest) error {
+	wait, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	ticker := time.NewTicker(20 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		now := g.Now()
+		if now.Leased() {
+			return nil
+		}
+		select {
+		case <-ticker.C:
+		case <-wait.Done():
+			return api.Errorf(api.Unsafe, "start %s: neither the peer nor the witness confirms that this node may run it: %s", g.Name(), now.Verdict.Reason).
+				WithHint("See `vmctl cluster status` and `vmctl ha why %s`.", g.Name())
+		}
+	}
+}
+
+// stop wants the guest to be stopped. The wish is stored first: if this host
+// dies meanwhile, the peer does not revive the guest. A guest that does not shut down is
+// ended by force, which is a warning: what it had not written is lost.
+func (c *Commands) stop(ctx context.Context, g *guest.Guest, bound time.Duration) (warnings []string, err error) {
+	if bound == 0 {
+		bound = StopBound
+	}
+	err = c.bringDown(ctx, g, "stop", func(ctx context.Context, m *state.Machine) error {
+		began := time.Now()
+		ended, err := m.Shutdown(ctx, bound)
+		if err == nil && ended.ByForce() {
+			text := fmt.Sprintf("%s did not shut down within %s and was ended by force", g.Name(), min(bound, time.Since(began).Round(time.Millisecond)))
+			warnings = append(warnings, text)
+			c.Journal.Record(events.Warning, "guest-stopped-hard", g.Name(), text)
+		}
+		return err
+	})
+	return warnings, err
+}
+
+func (c *Commands) kill(ctx context.Context, g *guest.Guest, _ time.Duration) error {
+	return c.bringDown(ctx, g, "kill", func(ctx context.Context, m *state.Machine) error { return m.Kill(ctx) })
+}
+
+// knownBound is how long a stop waits to know whether anything runs.
+const knownBound = time.Second
+
+// bringDown wants the guest to be off and has end see to it. What is being started is
+// ended when it has come up, whoever still waits for that.
+func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, word string, end func(context.Context, *state.Machine) error) error {
+	known, cancel := context.WithTimeout(ctx, knownBound)
+	defer cancel()
+	_ = g.Await(known, func(s *state.State) bool { return s.Known }) // for what was just made, or what an earlier agent left
+	if now := g.Now(); !now.Running() && !now.Rising() && !now.Wanted() {
+		return api.Errorf(api.Conflict, "%s %s: it is already stopped", word, g.Name())
+	}
+	if err := g.SetRun(ctx, false); err != nil {
+		return err
+	}
+	if g.Now().Starting {
+		ctx = context.WithoutCancel(ctx)
+	}
+	m, err := g.Risen(ctx)
+	if err != nil || m == nil {
+		return err
+	}
+	if err := end(ctx, m); err != nil {
+		return err
+	}
+	if err := g.Await(ctx, func(s *state.State) bool { return s.Machine != m && !s.Ending }); err != nil || g.IsMine() {
+		return err
+	}
+	return api.Errorf(api.Conflict, "%s %s: node %s has taken the guest over", word, g.Name(), g.OwnerName()).WithHint("Try again.")
+}
+
+func (c *Commands) reset(ctx context.Context, g *guest.Guest, _ time.Duration) error {
+	return c.onRunning(g, "reset", func(m *state.Machine) error { return m.Reset(ctx) })
+}
+
+func (c *Commands) onRunning(g *guest.Guest, word string, act func(*state.Machine) error) error {
+	m := g.Now().Machine
+	if m == nil {
+		return api.Errorf(api.Conflict, "%s %s: the guest is stopped", word, g.Name()).WithHint("Start it with `vmctl vm start %s`.", g.Name())
+	}
+	if err := act(m); err != nil {
+		return err
+	}
+	c.Journal.Record(events.Info, "guest-"+word, g.Name(), fmt.Sprintf("%s: %s by the user", g.Name(), word))
+	return nil
+}
+
+// Promote implements api.Operator.
+func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool) (api.VM, error) {
+	g, err := c.Guests.Named(name)
+	if err != nil {
+		return api.VM{}, err
+	}
+	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.Promote{ID: id, Guest: guest, ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
+	})
+	if err != nil {
+		return api.VM{}, promoteError(g.Name(), confirmPeerOff, c.Members.Named(api.AsError(err).Message), err)
+	}
+	name = g.Name()
+	c.Planner.Tell(scheduler.Ordered{ID: ha.GuestID(g.ID)}) // who takes it here wants it to run
+	c.Journal.Record(events.Warning, "promoted-by-hand", name, fmt.Sprintf("a user took %s over by hand and confirmed that the peer is off", name))
+	ctx, cancel := context.WithTimeout(ctx, guest.StartBound)
+	defer cancel()
+	err = g.Await(ctx, func(s *state.State) bool { return s.Taking == nil && (s.Running() || !s.Wanted() || s.Failure != "") })
+	if err != nil {
+		return api.VM{}, api.Errorf(api.Failed, "promote %s: this node owns the guest now, but the guest did not run after %s", name, guest.StartBound)
+	}
+	return c.view(ctx, g), nil
+}
+
+// promoteError adds to a refusal of the core which guest it is about and what to do.
+func promoteError(name string, confirmed bool, reason string, err error) error {
+	e := *api.AsError(err)
+	e.Message = "promote " + name + ": " + reason
+	switch {
+	case e.Code == api.Unsafe && !confirmed:
+		e.Hint = fmt.Sprintf("Make sure that the peer is switched off, then run `vmctl ha promote %s --confirm-peer-off`.", name)
+	case e.Code == api.Unsafe, e.Code == api.Conflict:
+		e.Hint = fmt.Sprintf("See `vmctl ha why %s`.", name)
+	}
+	return &e
+}
+
+// Console implements api.Operator.
+func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.ReadWriteCloser, error) {
+	g, err := c.Guests.Named(name)
+	if err != nil {
+		return nil, err
+	}
+	m := g.Now().Machine
+	if m == nil {
+		return nil, api.Errorf(api.Conflict, "open the console of %s: it is stopped", name)
+	}
+	open, socket := m.Serial, g.Layout.Serial()
+	if screen {
+		if open, socket = m.Screen, g.Layout.VNC(); g.Spec().Display != vm.DisplayVNC {
+			return nil, api.Errorf(api.Conflict, "open the screen of %s: it has none", name).WithHint("While it is stopped, `vmctl vm set %s --display vnc` gives it one.", name)
+		}
+	}
+	line, err := open(ctx, socket)
+	if err != nil {
+		return nil, api.Errorf(api.Conflict, "open the console of %s: %v", name, err).WithHint("`vmctl vm logs -f %s` shows what it writes.", name)
+	}
+	return line, nil
+}
+
+// SerialLog implements api.Operator.
+func (c *Commands) SerialLog(_ context.Context, name string) (string, error) {
+	g, err := c.Guests.Named(name)
+	if err != nil {
+		return "", err
+	}
+	return g.Layout.SerialLog(), nil
+}

@@ -1,0 +1,62 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm"
+)
+
+// setPaused pauses a running guest, or lets it go on. The peer hears of it first: a
+// takeover a moment later is from a checkpoint of before.
+func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (warnings []string, err error) {
+	word, act := "unpause", (*state.Machine).Unpause
+	if paused {
+		word, act = "pause", (*state.Machine).Pause
+	}
+	record := g.Now().Record
+	before, protected := record.Paused, record.Spec.Protection.Level != vm.ProtectNone
+	err = c.onRunning(g, word, func(m *state.Machine) error {
+		if err := g.Write(func(r *records.Guest) { r.Paused = &paused }); err != nil {
+			return err
+		}
+		if protected && c.compareNow(ctx) != nil {
+			warnings = append(warnings, fmt.Sprintf("the peer does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint", word, g.Name()))
+		}
+		if full := guest.NoRoom(ctx, g, m); full != "" && !paused {
+			warnings = append(warnings, fmt.Sprintf("there is still no room in %s: make some, and %s goes on by itself", full, g.Name()))
+		}
+		if err := act(m, ctx); err != nil {
+			return errors.Join(err, g.Write(func(r *records.Guest) { r.Paused = before }))
+		}
+		return nil
+	})
+	return warnings, err
+}
+
+// keepsStill notes, where a guest stands still for its move, that its user wants it paused
+// afterwards, too.
+func keepsStill(g *guest.Guest) error {
+	if made := g.Now().Record.Move; made == nil || !made.Still {
+		return nil
+	}
+	return g.Write(func(r *records.Guest) { move := *r.Move; move.Still = false; r.Move = &move })
+}
+
+// compareBound is how long an answer waits for the peer to know of it.
+const compareBound = 2 * time.Second
+
+// compareNow has both nodes know the same, if the peer is there.
+func (c *Commands) compareNow(ctx context.Context) error {
+	if !c.Core.PeerHeard() {
+		return errors.New("the peer is silent")
+	}
+	ctx, cancel := context.WithTimeout(ctx, compareBound)
+	defer cancel()
+	return c.Exchange.Now(ctx)
+}

@@ -1,0 +1,25 @@
+package service
+
+import (
+	"strings"
+	"testing"
+
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/state/statetest"
+)
+
+// The next start takes spec and disks from the restore, and would undo any change.
+func TestDisksStayWhileARestoreIsPending(t *testing.T) {
+	on := statetest.New(t, "a")
+	on.Change(func(s *state.State) { s.Known, s.Owner, s.Record.Run = true, "a", false })
+	g := &guest.Guest{Guest: on.Guest}
+	if err := changeable(g, "move"); err != nil {
+		t.Fatal(err)
+	}
+	on.Change(func(s *state.State) { s.Place.Restore = &records.Restore{Epoch: s.Epoch, Name: "monday", Memory: true} })
+	if err := changeable(g, "move"); err == nil || !strings.Contains(err.Error(), "monday") {
+		t.Errorf("the move is answered with %v", err)
+	}
+}

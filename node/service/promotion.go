@@ -1,0 +1,132 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/replication"
+	"vmctl/vm"
+)
+
+// promotion is how a person can have a guest run here that does not run as far as this
+// node can tell, and that nobody starts by himself; nil: there is nothing to order.
+func promotion(ctx context.Context, c *Commands, g *guest.Guest) *api.Promotion {
+	now := g.Now()
+	if !now.Wanted() || now.Record.Spec.Protection.Level == vm.ProtectNone {
+		return nil
+	}
+	var core ha.Status
+	if err := c.Core.Inspect(ctx, func(c *ha.Core) { core = c.StatusOf(ha.GuestID(g.ID)) }); err != nil {
+		return nil
+	}
+	peer, known := c.Members.Peer()
+	if !known || !ByHand(core, ha.GuestID(g.ID)) {
+		return nil
+	}
+	order := &api.Promotion{Command: PromoteCommand(g.Name()), PeerOff: peer.Name, CutOff: cutOff(core, c.Node, peer.Name)}
+	if now.Mine() {
+		order.Cost = ownCost(g.Name(), peer.Name, now.Running(), now.Detached)
+		return order
+	}
+	if now.Place.Prepared == 0 {
+		return nil // there is no replica
+	}
+	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })
+	told, _ := replication.Fallback(&now)
+	var silent time.Time
+	if core.PeerHeard != 0 && !core.Guests[i].Outdated {
+		silent = time.Now().Add(-time.Duration(core.Now - core.PeerHeard))
+	}
+	order.Cost = costOf(g.Name(), peer.Name, told, core.Guests[i].Outdated, silent, time.Now())
+	return order
+}
+
+// cutOff says so if nobody answers this node: then its own network is the likeliest to have
+// failed, and the guests run where they were.
+func cutOff(core ha.Status, node, peer string) string {
+	if core.Cluster.Witness == "" || !raisedOfNode(core, ha.AlarmPeer) || !raisedOfNode(core, ha.AlarmWitness) {
+		return ""
+	}
+	return fmt.Sprintf("%s hears neither %s nor the witness, so it may be %s that is cut off", node, peer, node)
+}
+
+// ownCost says what a guest loses that is to go on without a lease on the host that owned
+// it last. alone: a second voter knows that the peer's replica is outdated, so that the peer
+// has not taken it over since. Otherwise nobody here knows whether it did; then its epoch is
+// higher, and its guest is the one that stays.
+func ownCost(name, peer string, frozen, alone bool) string {
+	cost := name + " boots from its own disks, and loses nothing that it had written"
+	if frozen {
+		cost = name + " goes on where it stands still, and loses nothing"
+	}
+	if alone {
+		return cost
+	}
+	return fmt.Sprintf("%s, unless it has run on %s since. Then %s has the newer data: switch %s on instead, for it ends this copy when it is back", cost, peer, peer, peer)
+}
+
+// PromoteCommand is what a user types to promote a guest.
+func PromoteCommand(name string) string { return "vmctl ha promote " + name + " --confirm-peer-off" }
+
+// ByHand says whether only a person can have a guest run: it stands still for want of a
+// lease that nobody is left to confirm, or its owner is silent and the core does not take
+// it over for a reason that lasts.
+func ByHand(core ha.Status, id ha.GuestID) bool {
+	raised := func(kind ha.AlarmKind) bool {
+		return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind, Guest: id})
+	}
+	if raised(ha.AlarmLeaseOut) {
+		return raisedOfNode(core, ha.AlarmPeer) && (core.Cluster.Witness == "" || raisedOfNode(core, ha.AlarmWitness))
+	}
+	if !raised(ha.AlarmNotTaken) {
+		return false
+	}
+	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return s.Guest == id })
+	return i >= 0 && Lasts(core.Guests[i].Verdict)
+}
+
+// Lasts says whether a standby's verdict does not change by itself, while the owner is
+// silent.
+func Lasts(verdict ha.Verdict) bool {
+	switch verdict {
+	case ha.NoThirdVote, ha.OwnerUnleased, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerUnheard, ha.FenceFailed:
+		return true
+	}
+	return false
+}
+
+func raisedOfNode(core ha.Status, kind ha.AlarmKind) bool {
+	return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind})
+}
+
+// costOf says what a guest loses that is promoted from a replica. outdated: its owner
+// went on without the replica. silent is when that owner was heard last, if it is known
+// and the replica had everything until then; nobody here knows what the owner did later.
+func costOf(name, owner string, from records.Fallback, outdated bool, silent, now time.Time) string {
+	of := from.Time
+	if of.IsZero() {
+		of = silent
+	}
+	at := of.Local().Format(time.DateTime) + ", " + now.Sub(of).Round(time.Second).String() + " ago"
+	if from.To == api.FallbackCheckpoint && !silent.IsZero() && !outdated {
+		at = fmt.Sprintf("%s, %.1f s before %s fell silent", of.Local().Format(time.DateTime), max(0, silent.Sub(of).Seconds()), owner)
+	}
+	switch {
+	case from.To == api.FallbackCheckpoint:
+		return fmt.Sprintf("%s continues as it was at %s. What it did after that is lost", name, at)
+	case from.To == api.FallbackNothing:
+		return fmt.Sprintf("%s boots from disks that mix old and new data, because a copy was under way. Expect damaged files, and do it only if %s is lost for good", name, owner)
+	case of.IsZero():
+		return fmt.Sprintf("%s boots from its disks as they were when %s was heard last. What was in its memory is lost, and what it wrote after that", name, owner)
+	case from.Unflushed:
+		return fmt.Sprintf("%s boots from its disks as they were at %s, when this host went down. What was in its memory is lost, and what it wrote after that "+
+			"and up to a second before: let it check its file systems", name, at)
+	}
+	return fmt.Sprintf("%s boots from its disks as they were at %s. What was in its memory is lost, and what it wrote after that", name, at)
+}

@@ -1,0 +1,354 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/store"
+	"vmctl/vm"
+)
+
+// Register takes back guests whose files are here although this node does not know them:
+// its database is lost, or somebody has put them here. It deletes nothing.
+type Register struct {
+	Commands *Commands
+	Alarms   *events.Alarms
+}
+
+// found is the directory of a guest that is not known, or of which nobody is the owner.
+type found struct {
+	api.Unregistered
+	label records.Label
+	known *guest.Guest // the peer has told of it
+}
+
+const (
+	alarmUnregistered = "guest-unregistered"
+	registerEvery     = 5 * time.Second
+)
+
+// Keep has the guests' directories say what they are, and raises an alarm while one is
+// here that nobody knows, until ctx ends.
+func (r *Register) Keep(ctx context.Context) {
+	before := map[string]bool{} // what is only on its way is not there twice
+	task.Every(ctx, registerEvery, func() {
+		r.Commands.Guests.Label(r.whose())
+		list, err := r.find()
+		if err != nil {
+			r.Commands.Log.Warn("cannot look for guests that this node does not know", "error", err)
+			return
+		}
+		now, texts := map[string]bool{}, []string{}
+		for _, f := range list {
+			if now[f.Path] = true; before[f.Path] && !f.Left {
+				texts = append(texts, strings.TrimSpace(f.Name+" in "+f.Path))
+			}
+		}
+		before = now
+		r.Alarms.Set(alarmUnregistered, "", len(texts) > 0, "this node has the files of guests that it does not know: "+strings.Join(texts, ", ")+". `vmctl vm register` lists them and takes them back")
+	})
+}
+
+// whose says where this node is.
+func (r *Register) whose() (w guest.Whose) {
+	record, id := r.Commands.Members.Current()
+	if id == nil {
+		return w
+	}
+	other, _ := record.PeerOf(r.Commands.Node)
+	return guest.Whose{Cluster: id.Cluster, Peer: other.Name}
+}
+
+func (r *Register) find() (list []found, err error) {
+	dir := filepath.Dir(vm.NewLayout(r.Commands.StateDir, "", "", "x").State)
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("look for the files of guests: %w", err)
+	}
+	for _, entry := range entries {
+		f := found{Unregistered: api.Unregistered{UUID: entry.Name(), Path: filepath.Join(dir, entry.Name())}}
+		f.known = r.Commands.Guests.Get(f.UUID)
+		if !entry.IsDir() || vm.IsPart(f.Path) || f.known != nil && f.known.Now().Owner != "" || f.known == nil && r.isRecorded(f.UUID) {
+			continue
+		}
+		f.label, err = records.ReadLabel(f.Path)
+		if _, none := os.Stat(filepath.Join(f.Path, "disks")); err != nil && none != nil {
+			continue // it is no guest's
+		}
+		f.Name, f.Left = f.label.Spec.Name, f.label.Left != ""
+		switch {
+		case err != nil:
+			f.Problem = "it does not say what guest it was; create a new guest with copies of its disks (--disk image=FILE)"
+		case f.label.UUID != f.UUID:
+			f.Problem = "it is a copy of the directory of guest " + f.label.UUID
+		case f.Left:
+			f.Problem = "this node left the guest to node " + f.label.Left
+		case f.label.IsCopy():
+			f.Problem = "it is a replica of another node's guest, and may lack writes; create a new guest with copies of its disks (--disk image=FILE)"
+		}
+		list = append(list, f)
+	}
+	return list, nil
+}
+
+// isRecorded says whether there is a record of a guest, as while it is being removed.
+func (r *Register) isRecorded(id string) bool {
+	err := r.Commands.DB.View(func(tx *store.Tx) error {
+		_, err := records.Guests.Get(tx, id)
+		return err
+	})
+	return !errors.Is(err, store.ErrNotFound)
+}
+
+// Unregistered implements api.Registrar.
+func (r *Register) Unregistered(context.Context) ([]api.Unregistered, error) {
+	list, err := r.find()
+	out := []api.Unregistered{}
+	for _, f := range list {
+		out = append(out, f.Unregistered)
+	}
+	return out, err
+}
+
+// Register implements api.Registrar.
+func (r *Register) Register(ctx context.Context, name string, option api.Registration) (api.VM, error) {
+	c := r.Commands
+	if err := c.refusesGuests("register", name); err != nil {
+		return api.VM{}, err
+	}
+	defer c.Hold()()
+	if err := r.askPeer(ctx, name, option.ConfirmPeerOff); err != nil {
+		return api.VM{}, err
+	}
+	f, err := r.named(name) // what the peer knows is known here, too
+	if err != nil {
+		return api.VM{}, err
+	}
+	if f.Problem != "" {
+		return api.VM{}, api.Errorf(api.Conflict, "register %s: no guest can be made of %s: %s", name, f.Path, f.Problem)
+	}
+	g, warnings, err := r.guest(ctx, f, option.Name)
+	if err != nil {
+		return api.VM{}, err
+	}
+	epoch, err := r.lastEpoch(ctx, f, option.ConfirmPeerOff) // last: what it says may change
+	if err != nil {
+		return api.VM{}, err
+	}
+	if err := r.own(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // the next one may be the peer's
+		return api.VM{}, err
+	}
+	c.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s is known again, with its files in %s", g.Name(), f.Path))
+	c.Exchange.Soon()
+	v := c.view(ctx, g)
+	v.Warnings = warnings
+	return v, nil
+}
+
+// alone says that there is no other node to ask: none that answers, if its user has
+// confirmed that it is off. Silence by itself says nothing.
+func (r *Register) alone(confirmed bool) bool {
+	_, paired := r.Commands.Members.Peer()
+	return !paired || confirmed && !r.Commands.Core.PeerHeard()
+}
+
+// askPeer has this node know what the peer knows.
+func (r *Register) askPeer(ctx context.Context, name string, confirmed bool) error {
+	if r.alone(confirmed) {
+		return nil
+	}
+	other, _ := r.Commands.Members.Peer()
+	if err := r.Commands.Exchange.Now(ctx); err != nil {
+		return api.Errorf(api.Unsafe, "register %s: node %s does not answer, and may run the guest: %v", name, other.Name, err).
+			WithHint("Wait for it. If it is switched off, and stays so, give --confirm-peer-off.")
+	}
+	return nil
+}
+
+func (r *Register) named(name string) (one found, err error) {
+	list, err := r.find()
+	if err != nil {
+		return one, err
+	}
+	for _, f := range list {
+		if f.UUID == name {
+			return f, nil
+		}
+		if f.Name != name {
+			continue
+		}
+		if one.UUID != "" {
+			return one, api.Errorf(api.Conflict, "register %s: there are several guests of that name", name).WithHint("Give the UUID. `vmctl vm register` lists them.")
+		}
+		one = f
+	}
+	if one.UUID != "" {
+		return one, nil
+	}
+	if g, err := r.Commands.Guests.Named(name); err == nil {
+		return one, api.Errorf(api.Conflict, "register %s: it is known, and belongs to node %s", name, g.OwnerName())
+	}
+	return one, api.Errorf(api.NotFound, "register %s: there are no files of such a guest", name).WithHint("`vmctl vm register` lists those that are here.")
+}
+
+// lastEpoch makes sure that no other host runs the guest, and is the last epoch that
+// anybody knows of.
+func (r *Register) lastEpoch(ctx context.Context, f found, confirmed bool) (uint64, error) {
+	c, here := r.Commands, r.whose()
+	if f.known != nil && !r.alone(confirmed) {
+		v, err := c.PeerClient().VM(ctx, f.UUID)
+		if err != nil {
+			return 0, err
+		}
+		if v.Owner != c.Node && v.Owner != "" {
+			return 0, api.Errorf(api.Conflict, "register %s: it belongs to node %s", f.Name, v.Owner).WithHint("`vmctl vm show %s` says more in a moment.", f.Name)
+		}
+		return max(v.Epoch, f.label.Epoch), nil
+	}
+	if f.known != nil {
+		return max(f.known.Now().Record.Epoch, f.label.Epoch), nil
+	}
+	if at := f.label; !confirmed && (at.Node != c.Node || at.Cluster != "" && at.Cluster != here.Cluster) {
+		where, other := "on node "+at.Node, at.Node
+		if at.Peer != "" {
+			where, other = where+" in a cluster with node "+at.Peer, at.Peer
+		}
+		return 0, api.Errorf(api.Unsafe, "register %s: its files were last used %s. Node %s may run the guest, and it must not run twice", f.Name, where, other).
+			WithHint("If this node was in that cluster, join it again first: then the other node can be asked. Otherwise make sure that no other host runs the guest, and give --confirm-peer-off.")
+	}
+	return f.label.Epoch, nil
+}
+
+// regain makes this node the owner of a guest that was its own before it lost its database,
+// whatever there is of its files. Of any other guest it leaves the owner alone.
+func (r *Register) regain(ctx context.Context, name string) error {
+	g, err := r.Commands.Guests.Named(name)
+	if err != nil || g.Now().Owner != "" || !r.Commands.Core.PeerHeard() {
+		return err
+	}
+	defer r.Commands.Hold()()
+	f := found{Unregistered: api.Unregistered{UUID: g.ID, Name: g.Name()}, known: g}
+	epoch, err := r.lastEpoch(ctx, f, false)
+	if err != nil {
+		return err
+	}
+	return r.own(ctx, f, g, epoch+2, false)
+}
+
+// guest is the one that the files make; nobody knows it yet, unless the peer has told of it.
+func (r *Register) guest(ctx context.Context, f found, name string) (g *guest.Guest, warnings []string, err error) {
+	c := r.Commands
+	refuse := func(err error) error {
+		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).WithHint("What the guest is stands in %s.", filepath.Join(f.Path, records.LabelName))
+	}
+	g = f.known
+	if g == nil {
+		spec := f.label.Spec
+		if name != "" {
+			spec.Name = name
+		}
+		host, tell := c.hostFor(ctx, spec)
+		if spec = spec.Defaults(host); spec.UUID != f.UUID {
+			return nil, nil, refuse(errors.New("its spec has another uuid"))
+		}
+		if record, _ := c.Members.Current(); !isMember(record, spec.Recovery.Home) {
+			spec.Recovery.Home = c.Node
+		}
+		if err := spec.ValidateChange(vm.Spec{}, host); err != nil { // the files that it was made from may be gone
+			return nil, nil, refuse(err)
+		}
+		tell()
+		g = c.Guests.Found(spec, f.label.Place())
+		g.Note(func(s *state.State) { s.Record.Filling = f.label.Filling })
+	}
+	spec := g.Spec()
+	for _, other := range c.Guests.List() {
+		if other.Name() == spec.Name && other.ID != g.ID {
+			return nil, nil, api.Errorf(api.Conflict, "register %s: there is another guest of that name on node %s", spec.Name, other.OwnerName()).WithHint("Give this one another name with --name.")
+		}
+	}
+	if err := vm.Reusable(spec, g.Placed(), g.Now().Place.Replica, c.Guests.UsedDisks(g.ID)); err != nil {
+		return nil, nil, refuse(err)
+	}
+	if c.Guests.Get(g.ID) == nil {
+		if err := c.Both().Define("register", spec, c.RAMDir); err != nil {
+			return nil, nil, err
+		}
+	}
+	addresses, err := c.Both().Addresses("register", spec, nil, true) // it has had them before
+	return g, addresses.Warnings, err
+}
+
+// own makes this node the owner of a guest that does not run.
+func (r *Register) own(ctx context.Context, f found, g *guest.Guest, epoch uint64, confirmed bool) error {
+	g.Op.Lock() // nobody starts it before the peer has heard of it
+	defer g.Op.Unlock()
+	c, record := r.Commands, g.Now().Record
+	ctx = context.WithoutCancel(ctx) // from here on it is done whole
+	if f.known == nil {
+		record.Epoch = epoch
+		err := c.DB.Update(func(tx *store.Tx) error {
+			_, err := records.Places.Put(tx, g.ID, g.Now().Place)
+			if err == nil {
+				_, err = records.Guests.Create(tx, g.ID, record)
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	} else if err := g.Write(func(r *records.Guest) { r.Run = false }); err != nil {
+		return err
+	}
+	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.Own{ID: id, Record: ha.Record{Guest: guest, Level: ha.Level(record.Spec.Protection.Level), Epoch: epoch}}
+	})
+	if err != nil && f.known == nil {
+		return errors.Join(err, c.DB.Update(func(tx *store.Tx) error { return records.Guests.Remove(tx, g.ID) }))
+	}
+	if err != nil {
+		return err
+	}
+	g.Place(ha.NodeID(c.Node), epoch)
+	if f.known == nil {
+		g.Learn(record)
+		c.Guests.Add(g)
+		return nil
+	}
+	if r.alone(confirmed) {
+		return nil
+	}
+	return r.heard(ctx, g, epoch)
+}
+
+// heardBound is how long the peer has to hear of a new epoch: longer than any lease that
+// it may have had.
+const heardBound = 40 * time.Second
+
+// heard waits until the peer knows that this node owns a guest. If it was about to take it
+// over, it does not any more.
+func (r *Register) heard(ctx context.Context, g *guest.Guest, epoch uint64) error {
+	c := r.Commands
+	ctx, cancel := context.WithTimeout(ctx, heardBound)
+	defer cancel()
+	for ctx.Err() == nil {
+		if v, err := c.PeerClient().VM(ctx, g.ID); err == nil && v.Owner == c.Node && v.Epoch >= epoch {
+			return nil
+		}
+		task.Pause(ctx, 100*time.Millisecond)
+	}
+	return api.Errorf(api.Unreachable, "register %s: the other node has not heard of it yet", g.Name()).WithHint("See `vmctl vm show %s`.", g.Name())
+}

@@ -1,0 +1,49 @@
+package service
+
+import (
+	"io"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events/eventstest"
+	"vmctl/node/guest"
+	"vmctl/node/lease"
+	"vmctl/node/state/statetest"
+	"vmctl/store"
+)
+
+type answer string
+
+func (a answer) RoundTrip(r *http.Request) (*http.Response, error) {
+	return &http.Response{StatusCode: http.StatusOK, Header: http.Header{}, Body: io.NopCloser(strings.NewReader(string(a))), Request: r}, nil
+}
+
+// TestOwnerIsAsked: the lease core of a node that has just joined has heard nobody yet, and
+// the guest that it had may run on the other node.
+func TestOwnerIsAsked(t *testing.T) {
+	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
+	defer db.Close()
+	members := cluster.NewMembers(db, "a", "a:1")
+	if err := members.Found("two"); err != nil {
+		t.Fatal(err)
+	}
+	record, _ := members.Current()
+	record.Members = append(slices.Clone(record.Members), cluster.Member{Name: "b"})
+	err := db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.Only, record); return err })
+	if err != nil || members.Load() != nil {
+		t.Fatal(err)
+	}
+	r := Register{Commands: &Commands{
+		Node: "a", Members: members, Core: &lease.Decider{},
+		PeerClient: func() *api.Client { return api.NewRemoteClient("b", answer(`{"owner": "b", "epoch": 6}`)) },
+	}}
+	f := found{Unregistered: api.Unregistered{UUID: statetest.ID, Name: "web"}, known: &guest.Guest{Guest: statetest.New(t, "").Guest}}
+	if _, err := r.lastEpoch(t.Context(), f, false); err == nil || !strings.Contains(err.Error(), "belongs to node b") {
+		t.Errorf("%v", err)
+	}
+}

@@ -1,0 +1,113 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// Remove implements api.Machines.
+func (c *Commands) Remove(ctx context.Context, name string, force bool) error {
+	_, err := c.RemoveVM(ctx, name, force)
+	return err
+}
+
+// RemoveVM implements api.Remover.
+func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (report api.Removal, err error) {
+	if force {
+		if err := (&Register{Commands: c}).regain(ctx, name); err != nil {
+			return report, err
+		}
+	}
+	g, err := c.ownGuest(name)
+	if err != nil {
+		return report, err
+	}
+	if _, paired := c.Members.Peer(); paired && !c.Core.PeerHeard() && !force {
+		return report, api.Errorf(api.Unreachable, "remove %s: the peer does not answer, so the replica there cannot be removed", name).
+			WithHint("Wait for the peer, or give --force. Then the replica is removed when the peer is back.")
+	}
+	g.Op.Lock()
+	defer g.Op.Unlock()
+	if err := c.refuseHoldingUserDisks(g); err != nil {
+		return report, err
+	}
+	g.Protect.Moves.Preempt()
+	if err := c.endForRemoval(ctx, g, force); err != nil {
+		return report, err
+	}
+	deleted, left := c.onPeer(g)
+	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Forget{ID: id, Guest: guest} })
+	if err != nil && api.AsError(err).Code != api.NotFound { // the core forgot it when this was tried before
+		return report, err
+	}
+	if err := g.Remove(); err != nil {
+		return report, err
+	}
+	select {
+	case <-g.Cleaned():
+	case <-ctx.Done():
+		return report, ctx.Err()
+	}
+	c.Journal.Record(events.Info, "guest-removed", g.Name(), g.Name()+" and its disks removed")
+	report = g.Removal()
+	return api.Removal{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
+}
+
+// onPeer lists what the other node deletes and leaves when it learns that a guest was removed.
+func (c *Commands) onPeer(g *guest.Guest) (deleted, left []api.RemovalFile) {
+	peer, paired := c.Members.Peer()
+	if !paired {
+		return nil, nil
+	}
+	now, when := g.Now(), ""
+	if !c.Core.PeerHeard() {
+		when = ", as soon as that node is back"
+	}
+	if now.Record.Spec.Protection.Level != vm.ProtectNone {
+		deleted = append(deleted, api.RemovalFile{Node: peer.Name, What: "the replica" + when})
+	}
+	_, kept := c.Peer.KeptOf(g.ID)
+	for _, k := range kept {
+		deleted = append(deleted, api.RemovalFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("kept disks of epoch %d%s", k.Epoch, when)})
+	}
+	for _, d := range now.Record.Spec.Disks {
+		if _, here := now.Place.UserFile(d.Name); d.Path != "" && !here && g.Disk(d).Path != d.Path {
+			node := peer.Name
+			if !disk.Missing(d.Path) { // this node cannot tell whose file it is
+				node = c.Node + " or " + peer.Name
+			}
+			left = append(left, api.RemovalFile{Node: node, Path: d.Path, What: "your file of disk " + d.Name + ", which may be outdated"})
+		}
+	}
+	return deleted, left
+}
+
+// endForRemoval sees to it that a guest does not run, and is not started any more. By
+// force one is ended; what an earlier agent left and this one has not adopted yet, a
+// frozen guest, ends when its files are removed.
+func (c *Commands) endForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
+	if !force {
+		if err := refuseCopying("remove", g); err != nil {
+			return err
+		}
+		m, err := g.Risen(ctx)
+		if err != nil {
+			return err
+		}
+		if m != nil {
+			return api.Errorf(api.Conflict, "remove %s: it is running", g.Name()).WithHint("First stop it with `vmctl vm stop %s`, or give --force.", g.Name())
+		}
+	}
+	if now := g.Now(); !now.Known || !now.Running() && !now.Rising() && !now.Wanted() {
+		return nil
+	}
+	return specError(c.kill(ctx, g, 0))
+}

@@ -1,0 +1,181 @@
+package service
+
+import (
+	"strings"
+	"testing"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/vm"
+)
+
+// TestSummaryTellsWhy: who asks whether he is protected hears why not.
+func TestSummaryTellsWhy(t *testing.T) {
+	why := &api.Replica{State: "outdated", Reason: "too little memory for checkpoints"}
+	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Protection: api.Protection{Level: "resume"}, Replica: why}}, Cluster: &api.Cluster{Members: make([]api.Member, 2)}}
+	const head = "0 of 1 protected guests have their full protection; web is not protected, because its replica is not complete"
+	for _, want := range []string{head + ": too little memory for checkpoints", head} {
+		if protected, text := summary(s); protected || text != want {
+			t.Errorf("%t, %s; want %s", protected, text, want)
+		}
+		why.Reason = ""
+	}
+}
+
+// TestSummaryOfAWant: what the peer lacks to run a guest is in the first line.
+func TestSummaryOfAWant(t *testing.T) {
+	s := api.Status{
+		VMs:     []api.VM{{Name: "web", Run: true, Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{Node: "b", State: "synced", Lacks: "nic 0: no such bridge: br0"}}},
+		Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)},
+	}
+	if protected, text := summary(s); protected || !strings.Contains(text, "web would not work on b: nic 0: no such bridge: br0") {
+		t.Errorf("%t, %s", protected, text)
+	}
+}
+
+// TestSummaryOfAHungGuest: what can be done about a QEMU that does not answer is in the
+// first line.
+func TestSummaryOfAHungGuest(t *testing.T) {
+	hung := api.VM{Name: "web", Run: true, Node: "a", Owner: "a", State: api.StateUnknown, Reason: vm.Silent("web"), Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "connecting"}}
+	s := api.Status{VMs: []api.VM{hung}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
+	if protected, text := summary(s); protected || !strings.Contains(text, "web cannot be judged: its QEMU does not answer") || !strings.Contains(text, "`vmctl vm kill web`") {
+		t.Errorf("%t, %s", protected, text)
+	}
+}
+
+// TestSummaryOfARestoredGuest: one whose disks still come from a backup is not protected yet, and is not
+// passed over as one that its user wants unprotected.
+func TestSummaryOfARestoredGuest(t *testing.T) {
+	level := api.Protection{Level: "restart"}
+	s := api.Status{VMs: []api.VM{
+		{Name: "web", Run: true, Protection: level, Replica: &api.Replica{State: "synced"}},
+		{Name: "db", Run: true, Protection: api.Protection{Level: "none"}, Filling: &api.Filling{Progress: 0.42, Protection: "resume"}},
+	}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
+	if protected, text := summary(s); protected || text != "1 of 2 protected guests have their full protection; db is protected when its disks are here, of which 42 % have come" {
+		t.Errorf("%t, %s", protected, text)
+	}
+	s.VMs[1].Filling.Protection = ""
+	if protected, text := summary(s); !protected {
+		t.Errorf("its user wants none: %s", text)
+	}
+}
+
+// TestReasonNow: why nobody takes a guest over is told as it is now, not as it was when
+// its owner still spoke.
+func TestReasonNow(t *testing.T) {
+	note := ha.Note{Verdict: ha.LeaseAlive, Reason: "a's lease was renewed by b 0.0 s ago"}
+	core := ha.Status{Now: 20e9, PeerHeard: 8e9, Patience: 30.5e9}
+	if got := reasonNow(note, "a", core); got != "not taking over: a may run it until it has been silent for 30.5 s, and was heard 12.0 s ago" {
+		t.Error(got)
+	}
+	note.Verdict = ha.NoWitness
+	if got := reasonNow(note, "a", core); got != note.Reason {
+		t.Error(got)
+	}
+}
+
+// TestSummaryOfOne: one guest is not spoken of as of several.
+func TestSummaryOfOne(t *testing.T) {
+	one := api.VM{Name: "web", Run: true, Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "synced"}}
+	s := api.Status{VMs: []api.VM{one}, Cluster: &api.Cluster{Mode: string(ha.ModeNone), Members: make([]api.Member, 2)}}
+	if protected, text := summary(s); protected || text != "1 guest is replicated, but without a witness, fencing or bias there is no automatic takeover" {
+		t.Errorf("%t, %s", protected, text)
+	}
+	s.VMs, s.Cluster.Mode, s.Cluster.Witness = append(s.VMs, one), "witness", &api.Witness{}
+	if protected, text := summary(s); protected || text != "2 guests are replicated, but there is no automatic takeover while the witness cannot be reached" {
+		t.Errorf("%t, %s", protected, text)
+	}
+}
+
+// TestSummaryCountsTrials: a guest whose state the peer would not load is not
+// protected by resume.
+func TestSummaryCountsTrials(t *testing.T) {
+	for name, test := range map[string]struct {
+		level     string
+		trial     *api.Trial
+		protected bool
+		says      string
+	}{
+		"loads":            {vm.ProtectResume, &api.Trial{State: api.TrialLoads}, true, "1 of 1"},
+		"refused":          {vm.ProtectResume, &api.Trial{State: api.TrialRefused, Reason: "vring.num"}, false, "the peer cannot load its state: vring.num"},
+		"unknown":          {vm.ProtectResume, &api.Trial{State: api.TrialUnknown}, false, "not known yet"},
+		"not said":         {vm.ProtectResume, nil, false, "not known yet"},
+		"restart needs no": {vm.ProtectRestart, nil, true, "1 of 1"},
+	} {
+		s := api.Status{
+			Cluster: &api.Cluster{Mode: "witness", Members: []api.Member{{Name: "a"}, {Name: "b"}}},
+			VMs: []api.VM{{
+				Name: "till", Run: true, Protection: api.Protection{Level: test.level},
+				Replica: &api.Replica{State: "synced", Trial: test.trial},
+			}},
+		}
+		if protected, text := summary(s); protected != test.protected || !strings.Contains(text, test.says) {
+			t.Errorf("%s: %t, %q", name, protected, text)
+		}
+	}
+}
+
+// TestSummaryOfStandstill: a guest that does not run comes first, and why.
+func TestSummaryOfStandstill(t *testing.T) {
+	web := api.VM{
+		Name: "web", Run: true, State: api.StateFrozen, Reason: "its lease has ended", Owner: "a", Node: "a",
+		Protection: api.Protection{Level: vm.ProtectRestart}, Replica: &api.Replica{State: "synced"},
+	}
+	db := web
+	db.Name = "db"
+	want := func(text string, vms ...api.VM) {
+		t.Helper()
+		s := api.Status{VMs: vms, Cluster: &api.Cluster{Mode: "witness", Witness: &api.Witness{}, Members: make([]api.Member, 2)}}
+		if protected, got := summary(s); protected || got != text {
+			t.Errorf("%t, %s; want %s", protected, got, text)
+		}
+	}
+	want("web is frozen, because its lease has ended", web)
+	want("2 guests are frozen, such as web, because its lease has ended", web, db)
+	web.State, web.Owner, web.Replica = api.StateUnknown, "b", &api.Replica{State: "standby"}
+	want("0 of 1 protected guests have their full protection; web cannot be judged, because its owner b does not answer", web)
+	web.State, web.Owner, web.Replica, web.Reason = "stopped", "a", nil, "its lease ended"
+	want("0 of 1 protected guests have their full protection; web does not run: its lease ended", web)
+}
+
+// TestSummaryOfALeavingPeer: a host that shuts down has its replicas to the end, and takes
+// nothing over.
+func TestSummaryOfALeavingPeer(t *testing.T) {
+	web := api.VM{Name: "web", Run: true, Owner: "a", Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "synced"}}
+	s := api.Status{VMs: []api.VM{web}, Cluster: &api.Cluster{Mode: "witness", Members: []api.Member{{Name: "a"}, {Name: "b", State: api.MemberDown}}}}
+	if protected, text := summary(s); protected || text != "1 guest is replicated, but b was shut down on purpose, and takes nothing over" {
+		t.Errorf("%t, %s", protected, text)
+	}
+	s.VMs[0].Owner = "b" // on its way to a
+	if protected, text := summary(s); !protected {
+		t.Error(text)
+	}
+}
+
+// TestSummaryNamesTheHost: what a guest lacks on the other host is not looked for on this one,
+// and a host that is silent is called that.
+func TestSummaryNamesTheHost(t *testing.T) {
+	full := &api.Replica{Node: "b", State: "outdated", Reason: "write /var/lib/vmctl: no space left on device"}
+	for want, peer := range map[string]api.Member{
+		"because its replica on b is not complete: write /var/lib": {Name: "b", Reachable: true},
+		"because b does not answer":                                {Name: "b"},
+		"because b was shut down":                                  {Name: "b", State: api.MemberDown},
+	} {
+		s := api.Status{
+			VMs:     []api.VM{{Name: "web", Run: true, Node: "a", Owner: "a", State: "running", Protection: api.Protection{Level: "resume"}, Replica: full}},
+			Cluster: &api.Cluster{Mode: "witness", Self: "a", Members: []api.Member{{Name: "a"}, peer}},
+		}
+		if protected, text := summary(s); protected || !strings.Contains(text, want) {
+			t.Errorf("%t, %s; want %s", protected, text, want)
+		}
+	}
+}
+
+// TestSummaryOfACutOffHost: who may himself be cut off is not told first to start guests.
+func TestSummaryOfACutOffHost(t *testing.T) {
+	order := &api.Promotion{Command: "vmctl ha promote web", CutOff: "b hears nobody"}
+	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Node: "b", Owner: "a", State: api.StateUnknown, Protection: api.Protection{Level: "resume"}, Promote: order}}}
+	if _, text := summary(s); !strings.HasPrefix(text, "b hears nobody") || strings.Contains(text, "start") {
+		t.Error(text)
+	}
+}

@@ -1,0 +1,42 @@
+package service
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+
+	"vmctl/node/events"
+	"vmctl/vm"
+	"vmctl/vm/network"
+)
+
+// warnUnfiltered reports the NICs that would have the MAC filter by default but cannot get it,
+// and records an event for each. asked are the NICs before defaults, where "off" is still
+// distinct from no choice. NICs that the guest had before are not reported again.
+func (c *Commands) warnUnfiltered(guest string, asked, before []vm.NIC) (warnings []string) {
+	for i, nic := range asked {
+		had := slices.ContainsFunc(before, func(old vm.NIC) bool { return reflect.DeepEqual(old, nic) })
+		if had || nic.Bridge+nic.Network == "" || nic.Filter != "" || len(nic.IP) > 0 {
+			continue
+		}
+		if why := c.whyNoFilter(); why != "" {
+			text := fmt.Sprintf("nic %d of %s has no MAC filter (filter: off), so the guest can send with any MAC address: %s", i, guest, why)
+			c.Journal.Record(events.Warning, "filter-off", guest, text)
+			warnings = append(warnings, text)
+		}
+	}
+	return warnings
+}
+
+// whyNoFilter returns why new NICs get no MAC filter, or "" if they get one.
+func (c *Commands) whyNoFilter() string {
+	if err := network.ProbeFilter(); err != nil {
+		return fmt.Sprintf("node %s cannot load the filter (%s); see `vmctl doctor`", c.Node, events.OneLine(err.Error()))
+	}
+	if other, paired := c.Members.Peer(); paired {
+		if said, _ := c.Exchange.Said(); said.Understands(vm.Equip(vm.Spec{})) != nil {
+			return fmt.Sprintf("node %s is not known to support the filter; it runs an earlier vmctl, or has not answered since this agent started", other.Name)
+		}
+	}
+	return ""
+}

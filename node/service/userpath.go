@@ -1,0 +1,91 @@
+package service
+
+import (
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// within reports whether path is in dir, as it is spelled or after symbolic links are
+// followed. A file need not exist yet.
+func within(path, dir string) bool {
+	dir, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return false
+	}
+	return slices.ContainsFunc([]string{path, filepath.Dir(path)}, func(name string) bool {
+		real, err := filepath.EvalSymlinks(name)
+		return err == nil && strings.HasPrefix(real+"/", dir+"/")
+	})
+}
+
+// CheckUserPath refuses a file or directory of the user inside a guest's directory. vmctl
+// deletes such a directory as a whole, with the guest or after a migration.
+func (b Beside) CheckUserPath(what, path string) error {
+	if within(path, filepath.Dir(vm.NewLayout(b.StateDir, "", "", "any").State)) {
+		return api.Errorf(api.Conflict, "%s: %s is in the directory of a guest, whose files vmctl deletes", what, path).WithHint("Use another directory.")
+	}
+	return nil
+}
+
+// CheckUserDisks refuses new path= disks that vmctl would delete, and those that are written
+// while another disk reads them as its backing file.
+func (b Beside) CheckUserDisks(what string, added ...vm.Disk) error {
+	added = slices.DeleteFunc(slices.Clone(added), func(d vm.Disk) bool { return d.Path == "" })
+	if len(added) == 0 {
+		return nil
+	}
+	all, used := slices.Clone(added), b.Guests.UsedDisks("")
+	for _, g := range b.Guests.List() {
+		all = append(all, g.Spec().Disks...)
+	}
+	for _, spec := range b.Making.Specs() {
+		all = append(all, spec.Disks...)
+	}
+	for _, d := range added {
+		if other, err := disk.Conflict(d.Path, used); err != nil || other != "" {
+			continue // the caller's comparison of disks reports that
+		}
+		const hint = "Use image= for a copy of it, or move the file to a directory of your own."
+		if b.CheckUserPath(what, d.Path) != nil || disk.Holds(d.Path) {
+			return api.Errorf(api.Conflict, "%s: %s is in a directory whose files vmctl deletes", what, d.Path).WithHint(hint)
+		}
+		for _, overlay := range all {
+			if readsFrom(overlay, d.Path) {
+				return api.Errorf(api.Conflict, "%s: %s is a backing file or data file of the disk %s, which a write to it would corrupt", what, d.Path, overlay.Path).
+					WithHint("Use image= for a copy of it.")
+			}
+		}
+	}
+	return nil
+}
+
+// readsFrom reports whether a path= disk needs the file at path. A chain that is broken or
+// refused counts up to that point; the start of its guest reports it.
+func readsFrom(d vm.Disk, path string) bool {
+	if d.Path == "" {
+		return false
+	}
+	needs, _ := disk.NeedsOf(d.Path, d.Format, nil)
+	same, _ := disk.Conflict(path, slices.Concat(needs.Bases, needs.Data))
+	return same != ""
+}
+
+// refuseHoldingUserDisks refuses to remove a guest whose directory has a path= disk, which an
+// older vmctl has accepted there.
+func (c *Commands) refuseHoldingUserDisks(g *guest.Guest) error {
+	for _, user := range c.Guests.List() {
+		for _, d := range user.Spec().Disks {
+			if d.Path != "" && user.Disk(d).Path == d.Path && !disk.Missing(d.Path) && within(d.Path, g.Layout.State) {
+				return api.Errorf(api.Conflict, "remove %s: its directory has %s, your file of disk %s of %s", g.Name(), d.Path, d.Name, user.Name()).
+					WithHint("First move that disk elsewhere: `vmctl vm disk move %s %s DIR`.", user.Name(), d.Name)
+			}
+		}
+	}
+	return nil
+}

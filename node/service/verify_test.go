@@ -1,0 +1,39 @@
+package service
+
+import (
+	"testing"
+	"time"
+)
+
+func TestVerifyIsDue(t *testing.T) {
+	now := time.Date(2026, 3, 9, 12, 0, 0, 0, time.UTC)
+	for _, test := range []struct {
+		last time.Duration // before now
+		want bool
+	}{
+		{0, false}, {verifyEvery - time.Second, false}, {verifyEvery, true}, {50 * verifyEvery, true},
+		{-time.Hour, false},     // a clock that was set
+		{-25 * time.Hour, true}, // or that starts in 1970
+	} {
+		if got := verifyIsDue(now.Add(-test.last), now); got != test.want {
+			t.Errorf("last verified %v ago: due %t, want %t", test.last, got, test.want)
+		}
+	}
+}
+
+// Guests made together come due all over the week.
+func TestVerificationsAreSpread(t *testing.T) {
+	var days [7]int
+	for i := range 700 {
+		at := spread(time.Unix(int64(i), 0).UTC().String())
+		if at < 0 || at >= verifyEvery {
+			t.Fatalf("%v is no part of a week", at)
+		}
+		days[at/(24*time.Hour)]++
+	}
+	for day, n := range days {
+		if n < 50 || n > 150 {
+			t.Errorf("day %d has %d of 700", day, n)
+		}
+	}
+}

@@ -1,0 +1,117 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/vm"
+)
+
+// HA implements api.Observer.
+func (c *Commands) HA(ctx context.Context) (api.HAStatus, error) {
+	cluster, _ := c.Cluster.Cluster(ctx)
+	var core ha.Status
+	if err := c.Core.Inspect(ctx, func(c *ha.Core) { core = c.Status() }); err != nil {
+		return api.HAStatus{}, err
+	}
+	status := api.HAStatus{Node: c.Node, Mode: string(core.Cluster.Mode), Witness: cluster.Witness, Guests: []api.HAGuest{}}
+	for i := range cluster.Members {
+		if cluster.Members[i].Name != c.Node {
+			status.Peer = &cluster.Members[i]
+		}
+	}
+	for _, g := range c.Guests.List() {
+		status.Guests = append(status.Guests, c.haGuest(g, core))
+	}
+	return status, nil
+}
+
+func (c *Commands) haGuest(g *guest.Guest, core ha.Status) api.HAGuest {
+	v := c.view(context.Background(), g)
+	out := api.HAGuest{VM: v.Name, Owner: v.Owner, Epoch: v.Epoch, Run: v.Run, Protection: v.Protection.Level, Lease: v.Lease}
+	verdict := g.Now().Verdict
+	out.Verdict, out.Reason = string(verdict.Verdict), reasonNow(verdict, v.Owner, core)
+	for _, k := range core.Guests {
+		if string(k.Guest) == g.ID {
+			out.Outdated = k.Outdated
+			if k.LastGranted != 0 {
+				seconds := float64(core.Now-k.LastGranted) / 1e9
+				out.LastRenewal = &seconds
+			}
+		}
+	}
+	return out
+}
+
+// Why implements api.Observer.
+func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
+	g, err := c.Guests.Named(name)
+	if err != nil {
+		return api.Why{}, err
+	}
+	now := g.Now()
+	spec := now.Record.Spec
+	var core ha.Status
+	if err := c.Core.Inspect(ctx, func(c *ha.Core) { core = c.Status() }); err != nil {
+		return api.Why{}, err
+	}
+	why := api.Why{VM: spec.Name, Verdict: string(now.Verdict.Verdict), Reason: reasonNow(now.Verdict, g.OwnerName(), core), Isolation: isolationOf(spec), Fallback: c.fallbackView(g), Promote: promotion(ctx, c, g), History: []api.Event{}}
+	if start := c.Planner.State(g.ID); now.Mine() {
+		why.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
+	}
+	if standing := c.standing(g); standing != "" {
+		why.Reason = strings.TrimPrefix(why.Reason+"; "+standing, "; ")
+	}
+	c.Journal.Flush()
+	for event, err := range c.Journal.Events(ctx, api.EventFilter{VM: why.VM}) {
+		if err != nil {
+			return why, err
+		}
+		why.History = append(why.History, event)
+		if len(why.History) > whyLines {
+			why.History = why.History[1:]
+		}
+	}
+	return why, nil
+}
+
+// reasonNow is a verdict's reason as it is at this moment: the one on record is of when
+// the verdict was new, and an owner that fell silent since was heard 0.0 s ago there.
+func reasonNow(verdict ha.Note, owner string, core ha.Status) string {
+	if verdict.Verdict != ha.LeaseAlive || core.PeerHeard == 0 {
+		return verdict.Reason
+	}
+	return fmt.Sprintf("not taking over: %s may run it until it has been silent for %.1f s, and was heard %.1f s ago",
+		owner, time.Duration(core.Patience).Seconds(), time.Duration(core.Now-core.PeerHeard).Seconds())
+}
+
+// whyLines is how much of a guest's history an explanation shows.
+const whyLines = 50
+
+// isolationOf says what happens to a guest of this node when its lease ends.
+func isolationOf(spec vm.Spec) string {
+	switch {
+	case spec.Protection.Level == vm.ProtectNone:
+		return "not protected: the guest needs no lease and keeps running when peer and witness are silent"
+	case spec.Isolation == vm.IsolationStop:
+		return "stop: when its lease ends, the guest is stopped here. It boots when it has a lease again"
+	}
+	return "freeze: when its lease ends, the guest is frozen here. It continues when it has a lease again"
+}
+
+// standing is what both nodes' states mean for a guest, for people; empty: nothing.
+func (c *Commands) standing(g *guest.Guest) string {
+	peer, here := c.Peer.Announced(), c.Self.Maintenance()
+	switch own := g.IsMine(); {
+	case own && peer != "":
+		return fmt.Sprintf("%s: guests cannot be handed over to it, but it would still take %s over if this node died", peer, g.Name())
+	case !own && here:
+		return fmt.Sprintf("this node is in maintenance: %s cannot be handed over to it, but it would still take %s over if %s died", g.Name(), g.Name(), g.OwnerName())
+	}
+	return ""
+}

@@ -1,0 +1,64 @@
+package transport
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// The ports that a node and a witness listen on, unless their users say otherwise.
+const (
+	NodePort    = "7440"
+	WitnessPort = "7441"
+)
+
+// CheckAddr says what is wrong with an address that people gave; usual is the port that
+// they most likely mean.
+func CheckAddr(addr, usual string) error {
+	name, port, err := net.SplitHostPort(addr)
+	number, notNumber := strconv.ParseUint(port, 10, 16)
+	if err == nil && notNumber == nil && number != 0 {
+		return checkHost(name)
+	}
+	host := strings.Trim(strings.TrimSuffix(addr, ":"), "[]")
+	if ip, last, ok := bare(addr); ok {
+		return fmt.Errorf("%q: an IPv6 address stands in brackets before its port: write %s", addr, net.JoinHostPort(ip, last))
+	}
+	_, notIP := netip.ParseAddr(host)
+	var why *net.AddrError
+	missing := port == "" && errors.As(err, &why) && why.Err == "missing port in address" || err == nil && port == "" && host != ""
+	if notIP == nil || missing && strings.Trim(host, "0123456789") != "" {
+		return fmt.Errorf("%q has no port: write %s", addr, net.JoinHostPort(host, usual))
+	}
+	return fmt.Errorf("%q is not ADDR:PORT with a port of 1 to 65535", addr)
+}
+
+// bare divides an IPv6 address from a port that was written behind it like another part of
+// the address. Other numbers of four digits are taken for parts.
+func bare(addr string) (ip, port string, ok bool) {
+	i := strings.LastIndexByte(addr, ':')
+	if i < 0 || addr[i+1:] != NodePort && addr[i+1:] != WitnessPort {
+		return "", "", false
+	}
+	found, err := netip.ParseAddr(addr[:i])
+	return addr[:i], addr[i+1:], err == nil && found.Is6()
+}
+
+// hostName is what a host may be called. The last part of several does not begin with a
+// digit: such a name is an address with a slip.
+var hostName = regexp.MustCompile(`^([A-Za-z0-9_-]+\.)*[A-Za-z][A-Za-z0-9_-]*\.?$|^[A-Za-z0-9_-]*[A-Za-z][A-Za-z0-9_-]*$`)
+
+func checkHost(host string) error {
+	ip, err := netip.ParseAddr(host)
+	if err == nil && ip.Is6() && ip.IsLinkLocalUnicast() && ip.Zone() == "" {
+		return fmt.Errorf("%s is an address that every network card may have: name the card, as in %s%%eth0, or use another address", host, host)
+	}
+	if err == nil || host == "" || hostName.MatchString(host) {
+		return nil
+	}
+	return fmt.Errorf("%q is neither an address, such as 192.168.1.10, nor a host's name", host)
+}

@@ -1,0 +1,162 @@
+package transport
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"vmctl/node/throttle"
+	"vmctl/node/transport/record"
+	"vmctl/snapshot/wire"
+)
+
+// handshakeTimeout bounds TLS and hello of a connection that comes in;
+// maxHandshakes how many may be unauthenticated at once, maxPerHost how many of one
+// address. A further connection evicts the oldest, so that a stranger can neither use
+// up the agent nor keep the peer out.
+const (
+	handshakeTimeout = 5 * time.Second
+	maxHandshakes    = 256
+	maxPerHost       = 64
+	handshakeRate    = 300      // a second, of one address
+	maxStrangerFrame = 16 << 10 // bytes
+)
+
+// Handler serves one connection and returns when it is done with it. The
+// connection is closed afterwards, and when ctx ends.
+type Handler func(ctx context.Context, conn *wire.Conn, hello wire.Hello)
+
+// Gate decides about connections that come in.
+type Gate interface {
+	// Certificate is what this end shows, or an error while it has none.
+	Certificate() (*tls.Certificate, error)
+	// Admit takes or refuses a connection; chain is what the other end
+	// proved to hold, empty if it showed nothing.
+	Admit(hello wire.Hello, chain []*x509.Certificate) error
+}
+
+// Server accepts connections and hands each to the handler of its purpose.
+type Server struct {
+	Self     string // name told to the other end
+	Gate     Gate
+	Handlers map[string]Handler
+	Options  wire.Options // of connections after the handshake
+	Lean     bool         // connections take little memory, and are slow for bulk: see package record
+	Log      *slog.Logger
+}
+
+// Serve accepts until ctx ends, then closes every connection and waits for
+// every handler.
+func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
+	var handlers sync.WaitGroup
+	defer handlers.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() { listener.Close() })
+	strangers := &throttle.Table{Limit: throttle.Limit{PerClient: maxPerHost, Total: maxHandshakes}, Handshakes: handshakeRate}
+	logged := rate.NewLimiter(1, 64) // strangers must not fill the log
+	for {
+		raw, err := listener.Accept()
+		if err != nil {
+			if ctx.Err() != nil {
+				return nil
+			}
+			var temporary net.Error
+			if errors.As(err, &temporary) && !errors.Is(err, net.ErrClosed) {
+				s.Log.Warn("cannot accept a connection; trying again", "error", err)
+				select {
+				case <-time.After(100 * time.Millisecond):
+					continue
+				case <-ctx.Done():
+					return nil
+				}
+			}
+			return fmt.Errorf("accept connections on %s: %w", listener.Addr(), err)
+		}
+		if entry := strangers.Add(raw); entry != nil {
+			handlers.Go(func() { s.serve(ctx, raw, entry, logged) })
+		}
+	}
+}
+
+func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Entry, logged *rate.Limiter) {
+	defer entry.Remove()
+	defer raw.Close()
+	stop := context.AfterFunc(ctx, func() { raw.Close() })
+	defer stop()
+	conn, hello, err := s.shakeHands(ctx, raw, entry)
+	if err != nil {
+		if logged.Allow() {
+			s.Log.Info("connection refused", "from", raw.RemoteAddr().String(), "node", hello.Node, "purpose", hello.Purpose, "error", err)
+		}
+		return
+	}
+	if hello.Purpose != PurposeJoin && hello.Purpose != PurposeEnrol { // anybody may ask for those
+		entry.Remove()
+		conn.LimitReceive(0)
+	}
+	s.Handlers[hello.Purpose](ctx, conn, hello)
+}
+
+func (s *Server) shakeHands(ctx context.Context, raw net.Conn, entry *throttle.Entry) (*wire.Conn, wire.Hello, error) {
+	pair, err := s.Gate.Certificate()
+	if err != nil {
+		return nil, wire.Hello{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	secure, state, err := s.secure(ctx, raw, &tls.Config{
+		MinVersion:             tls.VersionTLS13,
+		Certificates:           []tls.Certificate{*pair},
+		ClientAuth:             tls.RequestClientCert, // Admit verifies it, without a clock
+		SessionTicketsDisabled: true,
+		GetConfigForClient:     func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, entry.Handshake() },
+	})
+	if err != nil {
+		return nil, wire.Hello{}, err
+	}
+	conn := wire.NewConn(secure, wire.Options{
+		MaxFrame: s.Options.MaxFrame, Buffer: s.Options.Buffer, ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout,
+	})
+	conn.LimitReceive(maxStrangerFrame)
+	chain := state.PeerCertificates
+	hello, err := wire.Accept(conn, s.Self, func(h wire.Hello) error {
+		if s.Handlers[h.Purpose] == nil {
+			return fmt.Errorf("this program does not serve connections for %q", h.Purpose)
+		}
+		return s.Gate.Admit(h, chain)
+	})
+	if err != nil {
+		return nil, hello, err
+	}
+	conn.SetTimeouts(s.Options.ReadTimeout, s.Options.WriteTimeout)
+	return conn, hello, nil
+}
+
+// secure makes the TLS handshake.
+func (s *Server) secure(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, tls.ConnectionState, error) {
+	if s.Lean {
+		return lean(ctx, raw, config)
+	}
+	secure := tls.Server(wire.Gather(raw), config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		return nil, tls.ConnectionState{}, fmt.Errorf("TLS: %w", err)
+	}
+	return secure, secure.ConnectionState(), nil
+}
+
+func lean(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, tls.ConnectionState, error) {
+	conn, state, err := record.Server(ctx, raw, config)
+	if err != nil {
+		return nil, state, err
+	}
+	return conn, state, nil
+}

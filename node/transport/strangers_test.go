@@ -1,0 +1,43 @@
+package transport
+
+import (
+	"errors"
+	"net"
+	"strings"
+	"testing"
+
+	"vmctl/snapshot/wire"
+)
+
+// TestIdleConnectionsDoNotKeepThePeerOut, neither from many addresses nor from the peer's own.
+func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
+	a := startNode(t, found(t, "a"), "b")
+	b, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, addresses := range []int{1, 40} {
+		for i := range 2 * maxHandshakes {
+			stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(1+i%addresses))}}
+			conn, err := stranger.DialContext(t.Context(), "tcp", a.addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+		}
+		conn, err := b.Dial(t.Context(), Remote{Name: "a", Addr: a.addr}, purposeEcho, "", wire.Options{})
+		if err != nil {
+			t.Fatalf("idle connections from %d addresses keep the peer out: %v", addresses, err)
+		}
+		conn.Close()
+	}
+}
+
+// TestLargeJoinRequestIsNotRead: the handler would quote the name in its refusal and in an event.
+func TestLargeJoinRequestIsNotRead(t *testing.T) {
+	a := startNode(t, found(t, "a"), "b")
+	_, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", strings.Repeat("x", 1<<20))
+	if err == nil || errors.Is(err, wire.ErrRefused) {
+		t.Errorf("got %.100v, want a closed connection", err)
+	}
+}

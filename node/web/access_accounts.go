@@ -1,0 +1,139 @@
+package web
+
+import (
+	"cmp"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"maps"
+	"regexp"
+	"slices"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/store"
+)
+
+const (
+	tokenPrefix                 = "vmctl_"
+	leastPassword, mostPassword = 12, 256
+	mostAccounts                = 256
+)
+
+var nameForm = regexp.MustCompile(`^[a-z0-9][a-z0-9._@-]*$`)
+
+type account struct {
+	Role    api.Role
+	Salt    string // empty: it is a token
+	Hash    string
+	Expires time.Time // zero: never
+}
+
+func (a account) holds() bool {
+	return a.Hash != "" && (a.Expires.IsZero() || time.Now().Before(a.Expires))
+}
+
+// Keys are all that open this node.
+type Keys struct {
+	// Rounds is the cost of a password hash. Only tests lower it: stored hashes depend on it.
+	Rounds int
+
+	accounts records.Settings[account]
+	record   func(kind, text string)
+	hashing  chan struct{} // one at a time: the processors are the guests'
+
+	mu       sync.Mutex
+	sessions map[string]session // by hash
+	attempts attempts
+}
+
+// New has them in a database. share tells the other node of a change, record the events.
+func New(db *store.DB, share func(), record func(kind, text string)) *Keys {
+	return &Keys{
+		accounts: records.Settings[account]{DB: db, Kind: "account", Share: share},
+		record:   record, Rounds: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: attempts{},
+	}
+}
+
+func hash(secret string) string {
+	sum := sha256.Sum256([]byte(secret))
+	return hex.EncodeToString(sum[:])
+}
+
+func (k *Keys) stretch(password, salt string) (string, error) {
+	key, err := pbkdf2.Key(sha256.New, password, []byte(salt), k.Rounds, 32)
+	return hex.EncodeToString(key), err
+}
+
+// Accounts implements api.Gatekeeper.
+func (k *Keys) Accounts() ([]api.Account, error) {
+	all, err := k.accounts.All()
+	list := []api.Account{}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		one := api.Account{Name: name, Role: all[name].Role, User: all[name].Salt != ""}
+		if end := all[name].Expires; !end.IsZero() {
+			one.Expires = &api.Time{Time: end}
+		}
+		list = append(list, one)
+	}
+	return list, err
+}
+
+// SetAccount implements api.Gatekeeper.
+func (k *Keys) SetAccount(a api.Account) (api.Account, error) {
+	all, err := k.accounts.All()
+	was, known := all[a.Name]
+	a.Role = cmp.Or(a.Role, was.Role, api.Look)
+	switch length := utf8.RuneCountInString(a.Secret); {
+	case err != nil:
+	case len(a.Name) > 64 || !nameForm.MatchString(a.Name):
+		err = api.Errorf(api.Usage, "name %.70q: use 1 to 64 of a-z, 0-9 and ._@-", a.Name)
+	case !a.Role.May(api.Look):
+		err = api.Errorf(api.Usage, "role %.70q: use look, operate or administer", a.Role)
+	case a.User && (length < leastPassword || length > mostPassword):
+		err = api.Errorf(api.Usage, "the password of %s: use %d to %d characters", a.Name, leastPassword, mostPassword)
+	case known && (!a.User || was.Salt == ""):
+		err = api.Errorf(api.Conflict, "there is a user or token %s already", a.Name).WithHint("Take another name, or first `vmctl console rm %s`.", a.Name)
+	case !known && len(all) >= mostAccounts:
+		err = api.Errorf(api.Conflict, "there are %d users and tokens, which is the most", mostAccounts)
+	}
+	if err != nil {
+		return api.Account{}, err
+	}
+	stored := account{Role: a.Role, Expires: was.Expires}
+	if a.Expires != nil {
+		stored.Expires = a.Expires.Time
+	}
+	if a.User {
+		stored.Salt = rand.Text()
+		stored.Hash, err = k.stretch(a.Secret, stored.Salt)
+		a.Secret = ""
+	} else {
+		a.Secret = tokenPrefix + rand.Text()
+		stored.Hash = hash(a.Secret)
+	}
+	if err == nil {
+		err = k.accounts.Set(a.Name, &stored)
+	}
+	if err != nil {
+		return api.Account{}, err
+	}
+	k.record("account-changed", a.Name+" may "+string(a.Role))
+	return a, nil
+}
+
+// RemoveAccount implements api.Gatekeeper.
+func (k *Keys) RemoveAccount(name string) error {
+	all, err := k.accounts.All()
+	if _, known := all[name]; err == nil && !known {
+		return api.Errorf(api.NotFound, "no user or token is named %q", name).WithHint("`vmctl console ls` lists them.")
+	}
+	if err = k.accounts.Set(name, nil); err == nil {
+		k.record("account-changed", name+" is removed")
+	}
+	return err
+}

@@ -1,0 +1,70 @@
+package web
+
+import (
+	"errors"
+	"net/netip"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/store"
+)
+
+func TestWhoComesIn(t *testing.T) {
+	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	synctest.Test(t, func(t *testing.T) {
+		k, from := New(db, func() {}, func(_, _ string) {}), netip.MustParseAddr("192.0.2.1")
+		k.Rounds = 1
+		const password = "twelve letters"
+		set := func(a api.Account) string {
+			a, err := k.SetAccount(a)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return a.Secret
+		}
+		logIn := func(name, secret string, want error) string {
+			t.Helper()
+			session, err := k.LogIn(t.Context(), from, name, secret)
+			if !errors.Is(err, want) {
+				t.Errorf("%q: %v, not %v", name, err, want)
+			}
+			return session
+		}
+		is := func(secret string, want api.Role) {
+			t.Helper()
+			if p, ok := k.Who(secret); ok != (want != "") || ok && p.Role != want {
+				t.Errorf("%+v, %v; wanted %q", p, ok, want)
+			}
+		}
+		set(api.Account{Name: "anna", User: true, Role: api.Operate, Secret: password})
+		token, link, late := set(api.Account{Name: "robot", Expires: &api.Time{Time: time.Now().Add(time.Hour)}}), k.Link(), k.Link()
+		is("", "")
+		is(link, "")
+		is(password, "")
+		is(token, api.Look)
+		for range mostAttempts {
+			logIn("anna", "a guess", ErrWrong)
+		}
+		logIn("anna", password, ErrTooMany)
+		root := logIn("", link, nil)
+		time.Sleep(Lockout + time.Second)
+		logIn("", link, ErrWrong)
+		anna := logIn("Anna ", password, nil)
+		is(anna, api.Operate)
+		set(api.Account{Name: "anna", User: true, Secret: password + "!"})
+		is(anna, "")
+		time.Sleep(time.Hour)
+		logIn("", late, ErrWrong)
+		is(token, "")
+		is(root, api.Administer)
+		time.Sleep(SessionLife)
+		is(root, "")
+	})
+}

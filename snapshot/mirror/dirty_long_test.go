@@ -1,0 +1,231 @@
+//go:build long
+
+package mirror
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"vmctl/snapshot/nbd"
+)
+
+func TestOnlyWhatWasWrittenIsSent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 40<<20 + 77
+		g := degraded(t, size, nil)
+		must(t, g.write(0, bytes.Repeat([]byte{1}, 3*chunkSize), 20<<20+1)) // in four chunks
+		must(t, g.write(1, []byte("end"), size-3))
+		g.live[1].set(make([]byte, 9), 9)
+		must(t, (&device{g.owner, 1}).Discard(9, 9, true))
+		g.live[1].set(make([]byte, 5), 1<<20) // what QEMU's drivers made of a TRIM
+		must(t, (&device{g.owner, 1}).Discard(1<<20, 5, false))
+		g.attach()
+		s := settled(g, InSync)
+		must(t, g.same())
+		const most = 7*chunkSize + 77
+		if s.Full || s.Total != most || s.Compared != most || s.Sent > most || s.Sent < most-2*chunkSize || s.Dirty != 0 {
+			t.Errorf("a resync of seven chunks and the end: %+v", s)
+		}
+		g.stop()
+	})
+}
+
+// Each of these means that the owner knows nothing of what the peer has.
+func TestEverythingIsCompared(t *testing.T) {
+	for name, change := range map[string]func(g *rig){
+		"another replica":              func(g *rig) { must(g.t, g.identity.Renew()) },
+		"peer's host went down":        func(g *rig) { g.wake(); g.openIdentity("other boot") },
+		"a replica without identity":   func(g *rig) { g.identity, g.receiver.opts.Identity = nil, nil },
+		"a mirror that connects anew":  func(g *rig) { g.owner.connected(1)() },
+		"an image that another one is": func(g *rig) { otherFile(g.t, filepath.Join(g.dir, names[0])); g.openIdentity("boot") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := degraded(t, 4<<20, nil)
+				change(g)
+				g.attach()
+				if s := settled(g, InSync); !s.Full || s.Total != 8<<20 {
+					t.Errorf("%+v", s)
+				}
+				must(t, g.same())
+				g.stop()
+			})
+		})
+	}
+	t.Run("the same replica", func(t *testing.T) { // or the above shows nothing
+		synctest.Test(t, func(t *testing.T) {
+			g := degraded(t, 4<<20, nil)
+			must(t, g.receiver.Close())
+			g.openIdentity("boot after a shutdown")
+			g.attach()
+			if s := settled(g, InSync); s.Full || s.Total != chunkSize {
+				t.Errorf("%+v", s)
+			}
+			g.stop()
+		})
+	})
+}
+
+// otherFile puts a copy in a file's place.
+func otherFile(t testing.TB, path string) {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	must(t, err)
+	must(t, os.WriteFile(path+".copy", content, 0o600))
+	must(t, os.Rename(path+".copy", path))
+}
+
+// The agent is killed while degraded, and its successor knows what was written.
+func TestKilledWhileDegraded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := degraded(t, 20<<20, mapped(t.TempDir()))
+		must(t, g.write(1, []byte("x"), 7<<20))
+		g.stop()
+		g.opts.Map.Load, g.opts.Outdated = true, true
+		g.serve()
+		if loaded, missing := g.owner.Loaded(); !loaded || len(missing) != 2 {
+			t.Errorf("loaded %t, missing %v", loaded, missing)
+		}
+		g.owner.connected(0)()
+		g.owner.connected(1)()
+		must(t, g.write(1, []byte("y"), 9<<20))
+		g.attach()
+		if s := settled(g, InSync); s.Full || s.Total != 3*chunkSize || s.Sent != s.Total {
+			t.Errorf("%+v", s)
+		}
+		must(t, g.same())
+		g.owner.connected(1)() // not expected
+		if s := settled(g, InSync); !s.Full {
+			t.Errorf("after another connection: %+v", s)
+		}
+		g.stop()
+	})
+}
+
+// What an earlier process left is not used in any of these cases.
+func TestMapThatIsNotUsed(t *testing.T) {
+	for name, spoil := range map[string]func(t *testing.T, g *rig){
+		"not adopted":     func(t *testing.T, g *rig) { g.opts.Map.Load = false },
+		"another QEMU":    func(t *testing.T, g *rig) { g.opts.Map.Instance = "boot other" },
+		"another epoch":   func(t *testing.T, g *rig) { g.opts.Epoch++ },
+		"a larger disk":   func(t *testing.T, g *rig) { g.opts.Disks[1].Size++ },
+		"missing":         func(t *testing.T, g *rig) { must(t, os.Remove(g.opts.Map.Path)) },
+		"cut off":         func(t *testing.T, g *rig) { must(t, os.Truncate(g.opts.Map.Path, blockSize)) },
+		"damaged header":  func(t *testing.T, g *rig) { flip(t, g.opts.Map.Path, 50) },
+		"of a bad mirror": func(t *testing.T, g *rig) {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := degraded(t, 4<<20, mapped(t.TempDir()))
+				if name == "of a bad mirror" {
+					must(t, g.owner.Recheck())
+				}
+				g.stop()
+				g.opts.Map.Load = true
+				g.opts.Disks = append([]Disk(nil), g.opts.Disks...)
+				spoil(t, g)
+				owner, err := New(g.opts, quiet())
+				must(t, err)
+				if s := owner.State(); s.Dirty != s.Total {
+					t.Errorf("%d of %d bytes are known to be dirty", s.Dirty, s.Total)
+				}
+			})
+		})
+	}
+}
+
+// Links are cut, agents of both sides killed and replicas exchanged while guests
+// write; QEMU sends again what got no answer. In the end the replica is equal,
+// and a resync was of a part wherever it could be.
+func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
+	var all atomic.Int32
+	for seed := range seeds() {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			random := rand.New(rand.NewPCG(seed, 7))
+			size := 3<<20 + random.IntN(100_000)
+			dir := t.TempDir()
+			// Nobody is silent here: no link is to be lost because others have the processor,
+			// and 0.2 s were seen. But who has lost it waits so long.
+			g := newRig(t, size, func(o *Options) { o.AckDeadline = 300 * time.Millisecond; mapped(dir)(o) })
+			g.opts.Map.Load = true
+			partial := 0
+			for range 8 {
+				c := g.attach()
+				if random.IntN(3) > 0 {
+					g.waitInSync(t)
+					if s := g.owner.State(); s.Phase == InSync && !s.Full {
+						partial++
+					}
+				}
+				var writers sync.WaitGroup
+				for guest := range 4 {
+					mine := rand.New(rand.NewPCG(random.Uint64(), 5))
+					writers.Go(func() { g.persist(mine, size, guest, 30) })
+				}
+				time.Sleep(time.Duration(random.IntN(3000)) * time.Microsecond)
+				if random.IntN(2) == 0 {
+					c.peer.Close()
+				}
+				if random.IntN(2) == 0 {
+					g.stop()
+					time.Sleep(time.Duration(random.IntN(1000)) * time.Microsecond)
+					g.opts.Outdated = g.owner.State().Outdated
+					g.serve()
+					g.owner.connected(0)()
+					g.owner.connected(1)()
+				}
+				if random.IntN(6) == 0 { // a power cut of the peer
+					g.receiver.Stop()
+					g.wake()
+					g.openIdentity(fmt.Sprint(random.Uint64()))
+					g.spoil("d0", random.Int64N(int64(size)))
+					<-g.last.over // until the owner has heard of it, the replica counts for him
+				}
+				writers.Wait()
+			}
+			g.waitInSync(t)
+			must(t, g.same())
+			g.stop()
+			all.Add(int32(partial))
+		})
+	}
+	t.Cleanup(func() {
+		if uint64(all.Load()) < seeds() {
+			t.Errorf("%d of the resyncs were partial", all.Load())
+		}
+	})
+}
+
+// persist writes as QEMU does for a guest whose agent may be killed.
+func (g *rig) persist(random *rand.Rand, size, guest, writes int) {
+	for range writes {
+		off := int64((random.IntN(size/1024/4)*4 + guest) * 1024)
+		p := bytes.Repeat([]byte{byte(random.Uint32())}, 1+random.IntN(min(1024, size-int(off))))
+		disk := random.IntN(2)
+		g.live[disk].set(p, off)
+		for {
+			g.mu.Lock()
+			owner := g.owner
+			g.mu.Unlock()
+			_, err := (&device{owner, disk}).WriteAt(p, off)
+			if err == nil {
+				break
+			}
+			if !errors.Is(err, nbd.ErrHangup) {
+				g.t.Errorf("write: %v", err)
+				return
+			}
+			time.Sleep(100 * time.Microsecond)
+		}
+	}
+}

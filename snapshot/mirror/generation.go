@@ -1,0 +1,215 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"vmctl/snapshot/ledger"
+)
+
+// renewEvery is how often the hosts start a new generation while the guest writes.
+const renewEvery = 30 * time.Second
+
+// Renew asks for a new generation soon, if there is a link.
+func (r *Replicator) Renew() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.link != nil {
+		r.link.askRenewal()
+	}
+}
+
+// AwaitGeneration waits until the present link has established a generation, if it can.
+func (r *Replicator) AwaitGeneration(ctx context.Context) {
+	r.mu.Lock()
+	l := r.link
+	r.mu.Unlock()
+	if l != nil && r.opts.Ledger != nil && l.peer.Ledger != nil {
+		select {
+		case <-l.established:
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (l *link) askRenewal() {
+	select {
+	case l.renew <- struct{}{}:
+	default:
+	}
+}
+
+// renewGenerations starts a generation when the link comes up, and later ones as they are due.
+func (l *link) renewGenerations() error {
+	book, report := l.r.opts.Ledger, l.peer.Ledger
+	if book == nil || report == nil {
+		return nil
+	}
+	ticker := time.NewTicker(renewEvery)
+	defer ticker.Stop()
+	lossy, passed := report.Lossy, report.Snapshots
+	for first := true; ; first = false {
+		tracked := book.Snapshots()
+		missing := slices.DeleteFunc(slices.Clone(tracked), func(id string) bool { return slices.Contains(passed, id) })
+		if first || len(missing) > 0 || !book.Settled() {
+			done, err := l.renewGeneration(lossy, missing)
+			if err != nil {
+				return fmt.Errorf("start a new generation of the disks: %w", err)
+			}
+			if done {
+				lossy, passed = false, tracked
+			}
+		}
+		if first {
+			close(l.established)
+		}
+		select {
+		case <-l.ctx.Done():
+			return nil
+		case <-l.renew:
+		case <-ticker.C:
+		}
+	}
+}
+
+// renewGeneration has both hosts flush their disks and store a new generation. It returns false
+// if the ledger was invalidated meanwhile, or a mirror has failed.
+func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err error) {
+	r, book := l.r, l.r.opts.Ledger
+	// A snapshot may contain writes that a failed mirror has kept from the replica.
+	if len(snapshots) > 0 && r.opts.Check != nil && r.opts.Check(l.ctx) != nil {
+		return false, nil
+	}
+	r.Record()
+	generation, err := book.Prepare()
+	if err != nil {
+		return false, err
+	}
+	r.mu.Lock()
+	proposal := book.Propose(generation, r.outOfSync(), lossy, snapshots)
+	if proposal != nil {
+		l.push(frame{KindPropose, proposal})
+	}
+	r.mu.Unlock()
+	if proposal == nil {
+		return false, nil
+	}
+	flushed := book.Flush()
+	select {
+	case <-l.ctx.Done():
+		return false, nil
+	case accepted := <-l.accepted:
+		if accepted != generation {
+			return false, fmt.Errorf("%w: the peer has accepted another generation", errMessage)
+		}
+	}
+	if flushed != nil { // a disk move may have just deleted the file; the next attempt decides
+		r.log.Warn("cannot flush the disks for a new generation", "error", flushed)
+		return false, book.Distrust(flushed.Error())
+	}
+	return true, book.Confirm(generation)
+}
+
+func (l *link) deliverAccepted(m Accepted) error {
+	select {
+	case l.accepted <- m.Generation:
+		return nil
+	default:
+		return fmt.Errorf("%w: a generation was accepted twice", errMessage)
+	}
+}
+
+// queueProposal takes a proposal at its position in the stream. The flush that it asks for must
+// not hold up writes.
+func (s *session) queueProposal(ctx context.Context, body []byte) error {
+	p := new(ledger.Proposal)
+	if err := decode(body, p); err != nil {
+		return err
+	}
+	if s.r.opts.Ledger == nil || p.Generation == "" {
+		return fmt.Errorf("%w: a proposal that the replica cannot store", errMessage)
+	}
+	if err := s.held.drained(ctx); err != nil {
+		return err
+	}
+	if err := s.r.apply(s.generation, func() error { return s.r.opts.Ledger.Offer(p) }); err != nil {
+		return err
+	}
+	select {
+	case s.proposals <- p:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// acceptGenerations answers each proposal.
+func (s *session) acceptGenerations(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case p := <-s.proposals:
+			if err := s.r.accept(s.generation, p.Generation); err != nil {
+				return err
+			}
+			if err := s.stream.Send(KindAccepted, &Accepted{p.Generation}); err != nil {
+				return fmt.Errorf("tell the owner that a generation is stored: %w", err)
+			}
+		}
+	}
+}
+
+// accept flushes the disks and stores a generation, unless the stream was replaced.
+func (r *Receiver) accept(stream uint64, generation string) error {
+	if err := r.Sync(); err != nil {
+		return err
+	}
+	r.turning.Lock()
+	defer r.turning.Unlock()
+	r.mu.Lock()
+	current := r.generation == stream
+	r.mu.Unlock()
+	if !current {
+		return errStopped
+	}
+	accepted, err := r.opts.Ledger.Accept(generation)
+	if err == nil && !accepted {
+		err = errStopped
+	}
+	return err
+}
+
+// observe has the ledger record every change of the replica.
+func (r *Receiver) observe() {
+	book := r.opts.Ledger
+	r.opts.Identity.ledger = book
+	for name, disk := range r.opts.Disks {
+		disk.Observe(func(off, length int64, undone bool) {
+			if undone {
+				book.Diverged(name, off, length)
+			} else {
+				book.Wrote(name, off, length)
+			}
+		})
+	}
+}
+
+// Describe prepares the replica for a stream, and returns what the owner has to know first.
+func (r *Receiver) Describe() (Peer, error) {
+	if _, err := r.opts.Identity.Wake(); err != nil {
+		return Peer{}, err
+	}
+	peer := Peer{Replica: r.opts.Identity.Value(), Holds: true, Holes: true}
+	if book := r.opts.Ledger; book != nil {
+		sizes := map[string]int64{}
+		for name, disk := range r.opts.Disks {
+			sizes[name] = disk.Size()
+		}
+		book.Bind(sizes)
+		peer.Ledger = book.Report()
+	}
+	return peer, nil
+}

@@ -1,0 +1,49 @@
+//go:build long
+
+package mirror
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// Holes of a thin disk are not read, and equal in the end whatever the replica has there,
+// also while the guest writes into them.
+func TestHolesAreNotRead(t *testing.T) {
+	for seed := range seeds() {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) { holesAreNotRead(t, seed) })
+		})
+	}
+}
+
+func holesAreNotRead(t *testing.T, seed uint64) {
+	random := rand.New(rand.NewPCG(seed, 6))
+	size := 40<<20 + random.IntN(100_000)
+	g := newRig(t, size, func(o *Options) { o.AckDeadline = 50 * time.Millisecond })
+	var read atomic.Int64
+	for i, l := range g.live {
+		clear(l.bytes[2<<20:])
+		l.slow = func() { time.Sleep(time.Millisecond) }
+		l.reads = &read
+		junk := bytes.Repeat([]byte{7}, 1+random.IntN(3<<20))
+		_, err := g.replicas[names[i]].WriteAt(junk, int64(3<<20+random.IntN(30<<20)))
+		must(t, err)
+	}
+	g.attach()
+	if seed%2 == 0 {
+		g.guests(random, size, 20) // four at once, while the compare runs
+	}
+	g.waitInSync(t)
+	must(t, g.same())
+	if most := int64(len(g.live) * 4 << 20); seed%2 == 1 && read.Load() > most {
+		t.Errorf("%d bytes were read of disks that have %d", read.Load(), most)
+	}
+	g.stop()
+}

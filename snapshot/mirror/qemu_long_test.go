@@ -1,0 +1,45 @@
+//go:build long
+
+package mirror
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"os"
+	"testing"
+)
+
+func TestQemuLinkCutAndReattached(t *testing.T) {
+	p := startProtected(t)
+	random := rand.New(rand.NewPCG(1, 1))
+	c := p.attach()
+	p.scribble(random, 20) // during the first copy
+	p.waitInSync()
+	p.scribble(random, 40)
+	p.waitInSync() // what was discarded is compared
+	p.mustBeSame()
+	must(t, p.owner.Mark(t.Context(), 1))
+	must(t, p.receiver.WaitMark(t.Context(), 1))
+	atMark, err := os.ReadFile(p.image)
+	must(t, err)
+	p.scribble(random, 20)
+	c.cut()
+	p.scribble(random, 20) // the first of them outdates the replica
+	if p.degraded.Load() != 1 || !p.owner.State().Outdated {
+		t.Errorf("Degrade succeeded %d times, state %+v", p.degraded.Load(), p.owner.State())
+	}
+	p.attach()
+	p.scribble(random, 30) // during the compare
+	p.scribble(random, 10)
+	p.waitInSync()
+	p.mustBeSame()
+	p.receiver.Stop()
+	p.scribble(random, 5)
+	must(t, p.replica.Rollback(1))
+	got := make([]byte, qemuDisk)
+	_, err = p.replica.ReadAt(got, 0)
+	must(t, err)
+	if !bytes.Equal(got, atMark) {
+		t.Fatal("rolled back over a resync, the replica is not the image at the marker")
+	}
+}

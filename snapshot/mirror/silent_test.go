@@ -1,0 +1,99 @@
+package mirror
+
+import (
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"vmctl/snapshot/durable"
+	"vmctl/snapshot/undo"
+)
+
+// TestFollowedUntil: the disks of a replica whose link was cut are said to be the
+// guest's as of when its owner fell silent, not as of when the link was found dead.
+func TestFollowedUntil(t *testing.T) {
+	for name, c := range map[string]struct {
+		silent time.Duration // before the link ended; 0: never
+		frame  time.Duration
+		want   time.Duration
+	}{
+		"the owner ended":           {frame: 2 * time.Second},
+		"it fell silent before":     {silent: 7 * time.Second, frame: 8 * time.Second, want: 7 * time.Second},
+		"its last word was a frame": {silent: 7 * time.Second, frame: 6900 * time.Millisecond, want: 6900 * time.Millisecond},
+		"and was heard since":       {silent: 7 * time.Second, frame: time.Second},
+		"nothing was ever received": {silent: 7 * time.Second, frame: 1e6 * time.Second, want: 7 * time.Second},
+	} {
+		ended := time.Now()
+		identity, err := OpenIdentity(durable.Files{}, filepath.Join(t.TempDir(), "identity"), "boot", nil)
+		must(t, err)
+		must(t, identity.SayWhole(ended.Add(-time.Hour)))
+		r := NewReceiver(ReceiverOptions{Guest: "g", Identity: identity, Silent: func() time.Time {
+			if c.silent == 0 {
+				return time.Time{}
+			}
+			return ended.Add(-c.silent)
+		}}, quiet())
+		r.heard.Store(ended.Add(-c.frame).UnixNano())
+		since, err := identity.Wake()
+		must(t, err)
+		must(t, r.rest(since))
+		if got := ended.Sub(r.Content().Time); (got - c.want).Abs() > time.Second {
+			t.Errorf("%s: whole %v before the end, want %v", name, got, c.want)
+		}
+	}
+}
+
+// TestSilentOwnerIsLeft: hosts that lose power one after the other leave a replica
+// behind that counts after a boot. One that is written to until the end is known as
+// what it lacks.
+func TestSilentOwnerIsLeft(t *testing.T) {
+	for name, c := range map[string]struct {
+		gone time.Duration // from the owner's last sign of life until this host is off, too
+		want Content
+	}{
+		"together":            {gone: 0, want: Content{Unflushed: true}},
+		"one after the other": {gone: silentOwner + 2*time.Second, want: Content{Whole: true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			image, path := filepath.Join(dir, "d"), filepath.Join(dir, "identity")
+			disk, err := undo.Open(image, replicaSize)
+			must(t, err)
+			identity, err := OpenIdentity(durable.Files{}, path, "1", []string{image})
+			must(t, err)
+			must(t, identity.SayWhole(time.Now()))
+			synctest.Test(t, func(t *testing.T) {
+				last := time.Now()
+				r := NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": disk}, Identity: identity,
+					Heard: func() time.Time { return last }}, quiet())
+				owner, peer := pipe()
+				defer owner.Close()
+				served := make(chan error, 1)
+				go func() { served <- r.Serve(t.Context(), peer) }()
+				go func() {
+					for {
+						if _, _, err := owner.Receive(); err != nil {
+							return
+						}
+					}
+				}()
+				greeting := hello()
+				greeting.Holds = true
+				must(t, owner.Send(KindHello, greeting))
+				must(t, owner.Send(KindWrite, &Write{ID: 1, Data: []byte("written")}))
+				time.Sleep(c.gone)
+				synctest.Wait()
+				after, err := OpenIdentity(durable.Files{}, path, "2", []string{image})
+				must(t, err)
+				got := after.Content()
+				if got.Whole != c.want.Whole || got.Unflushed != c.want.Unflushed || got.Time.IsZero() {
+					t.Errorf("after the next boot it is known as %+v, want %+v", got, c.want)
+				}
+				owner.Close()
+				<-served
+			})
+			must(t, disk.Close())
+		})
+	}
+}

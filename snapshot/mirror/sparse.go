@@ -1,0 +1,159 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// A range that is a hole on both hosts is equal without any hashing. Each host looks at another
+// moment, and that is enough: a byte that the guest writes while the link is up reaches both
+// disks, and any other byte does not change. Only a discard breaks that rule, and it counts as
+// a disturbance of the link.
+
+const (
+	holeWindow = 1 << 30 // bytes that one HoleRequest is about
+	maxHoles   = 4096    // in one HoleReply
+	// minSweep is how many bytes of a window must be in the work for its holes to be looked up.
+	minSweep = 4 << 20
+)
+
+// skipHoles takes the common holes out of the work. It runs before the workers, so that the
+// progress of a resync counts data.
+func (l *link) skipHoles(sources *sources) {
+	r := l.r
+	for disk, d := range r.opts.Disks {
+		for off := int64(0); off < d.Size && l.ctx.Err() == nil && l.peer.Holes; off += holeWindow {
+			r.mu.Lock()
+			pending, disturbed := r.work.within(disk, off, holeWindow), l.disturbed
+			r.mu.Unlock()
+			if pending < minSweep {
+				continue
+			}
+			holes := l.commonHoles(l.ctx, sources, disk, off)
+			r.mu.Lock()
+			if l.disturbed == disturbed && r.link == l {
+				for _, hole := range holes {
+					l.skipped += r.work.skip(disk, hole)
+				}
+			}
+			r.mu.Unlock()
+		}
+	}
+	r.wakeKeeper()
+}
+
+// commonHoles returns the whole chunks of a window that are holes on both hosts. After an error
+// it returns fewer.
+func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off int64) (common []span) {
+	if !l.peer.Holes {
+		return nil
+	}
+	size := l.r.opts.Disks[disk].Size
+	window := span{off, min(off+holeWindow, size)}
+	ours := sources.holes(ctx, disk, window)
+	if len(ours) == 0 {
+		return nil
+	}
+	theirs := l.askHoles(ctx, disk, window)
+	for len(ours) > 0 && len(theirs) > 0 {
+		from, to := chunksOf(max(ours[0].from, theirs[0].from))*chunkSize, min(ours[0].to, theirs[0].to)
+		if to < size {
+			to -= to % chunkSize
+		}
+		if from < to {
+			common = append(common, span{from, to})
+		}
+		if ours[0].to < theirs[0].to {
+			ours = ours[1:]
+		} else {
+			theirs = theirs[1:]
+		}
+	}
+	return common
+}
+
+// holes returns the parts of a window of the live disk that read as zeroes.
+func (s *sources) holes(ctx context.Context, disk int, window span) (holes []span) {
+	source, err := s.get(ctx, disk)
+	known, ok := source.(surveyed)
+	if err != nil || !ok {
+		return nil
+	}
+	defer context.AfterFunc(ctx, func() { s.drop(disk, source) })()
+	for at := window.from; at < window.to; {
+		extents, err := known.Extents(at, window.to-at)
+		if err != nil {
+			break
+		}
+		for _, e := range extents {
+			if e.Zero && at < window.to {
+				holes = append(holes, span{at, min(at+e.Length, window.to)})
+			}
+			at += e.Length
+		}
+	}
+	return merge(holes)
+}
+
+func (l *link) askHoles(ctx context.Context, disk int, window span) (holes []span) {
+	call := &hashCall{since: time.Now(), done: make(chan struct{})}
+	l.r.mu.Lock()
+	l.lastCall++
+	l.requests[l.lastCall] = call
+	l.push(frame{KindHoleRequest, &HoleRequest{Disk: uint32(disk), ID: l.lastCall, Offset: window.from, Length: window.to - window.from}})
+	l.r.mu.Unlock()
+	select {
+	case <-call.done:
+	case <-ctx.Done():
+		return nil
+	}
+	for i := 0; i < len(call.holes); i += 2 {
+		holes = append(holes, span{call.holes[i], call.holes[i+1]})
+	}
+	return holes
+}
+
+func (l *link) deliverHoles(reply HoleReply) error {
+	l.r.mu.Lock()
+	defer l.r.mu.Unlock()
+	call := l.requests[reply.ID]
+	if call == nil || call.chunks != 0 || len(reply.Holes)%2 != 0 {
+		return fmt.Errorf("%w: %d bounds of holes for request %d", errMessage, len(reply.Holes), reply.ID)
+	}
+	delete(l.requests, reply.ID)
+	l.heard, call.holes = time.Now(), reply.Holes
+	close(call.done)
+	return nil
+}
+
+func (s *session) queueHoles(ctx context.Context, body []byte) error {
+	var m HoleRequest
+	if err := decode(body, &m); err != nil {
+		return err
+	}
+	if int64(m.Disk) >= int64(len(s.disks)) || m.Length > holeWindow {
+		return fmt.Errorf("%w: holes of %d bytes of disk %d", errMessage, m.Length, m.Disk)
+	}
+	select {
+	case s.holes <- m:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s *session) answerHoles(m HoleRequest) error {
+	holes, err := s.disks[m.Disk].Holes(m.Offset, m.Length, maxHoles)
+	if err != nil {
+		return err
+	}
+	reply := HoleReply{ID: m.ID}
+	for _, hole := range holes {
+		reply.Holes = append(reply.Holes, hole.Start, hole.End)
+	}
+	if err := s.stream.Send(KindHoleReply, &reply); err != nil {
+		return fmt.Errorf("send holes to the owner: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,340 @@
+package repository
+
+import (
+	"archive/tar"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// partial ends the name of a file that is not complete.
+	partial = ".part"
+	// notices are files about who works in a repository.
+	notices = "work/"
+	// mostEntries bounds what a file is said to have: a thousand times what one of a TiB has.
+	mostEntries  = 1 << 20
+	archiveBlock = 512
+)
+
+// introduction is what a person finds first in a file.
+const introduction = "introduction.txt"
+
+// ErrFormat: the file is not one of these.
+var ErrFormat = errors.New("it is no guest that vmctl has exported")
+
+// File is a repository.Place in one file.
+type File struct {
+	// Leave, if set, is how many bytes are left free for others, of a file system of so many.
+	Leave func(total int64) int64
+
+	path string
+	file *os.File
+
+	mu      sync.Mutex
+	end     int64 // where the next entry begins
+	entries map[string]entry
+	work    map[string][]byte
+	sealed  bool // it is complete, and only read
+}
+
+type entry struct{ at, size int64 }
+
+var _ Place = (*File)(nil)
+
+// Create makes a file, and goes on with one of that name that was not completed and has the same
+// text, which tells people what it is.
+func Create(path, text string) (*File, error) {
+	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
+		if err == nil {
+			err = fs.ErrExist
+		}
+		return nil, fmt.Errorf("write %s: %w", path, err)
+	}
+	file, err := os.OpenFile(path+partial, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	f := newFile(path, file)
+	if err := f.goOn(text); err != nil {
+		return nil, errors.Join(fmt.Errorf("write %s: %w", path, err), file.Close())
+	}
+	return f, nil
+}
+
+// ArchiveOpen reads a complete file.
+func ArchiveOpen(path string) (*File, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	f := newFile(path, file)
+	f.sealed = true
+	if err := f.survey(); err != nil {
+		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), file.Close())
+	}
+	return f, nil
+}
+
+func newFile(path string, file *os.File) *File {
+	return &File{path: path, file: file, entries: map[string]entry{}, work: map[string][]byte{}}
+}
+
+// goOn takes up what was written, but for the last entry: a power cut may have spoilt it.
+func (f *File) goOn(text string) error {
+	if err := unix.Flock(int(f.file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return fmt.Errorf("somebody else writes %s: %w", f.path+partial, err)
+	}
+	last := int64(0)
+	err := f.read(func(_ string, _ entry, begins int64) { last = begins })
+	if errors.Is(err, ErrDamaged) { // it was cut off amid an entry
+		err = nil
+	}
+	if err != nil || last == 0 || !f.introduces(text) { // nothing that could be used, or another guest's
+		f.entries, last = map[string]entry{}, 0
+	}
+	for name, e := range f.entries {
+		if e.at > last {
+			delete(f.entries, name)
+		}
+	}
+	if err := f.file.Truncate(last); err != nil {
+		return err
+	}
+	if f.end = last; last > 0 {
+		return nil
+	}
+	return f.append(introduction, []byte(text))
+}
+
+// introduces says whether the file was begun with this text.
+func (f *File) introduces(text string) bool {
+	e := f.entries[introduction]
+	if e.size != int64(len(text)) {
+		return false
+	}
+	said := make([]byte, e.size)
+	_, err := f.file.ReadAt(said, e.at)
+	return err == nil && string(said) == text
+}
+
+// survey reads what a complete file has.
+func (f *File) survey() error {
+	info, err := f.file.Stat()
+	if err != nil {
+		return err
+	}
+	if !info.Mode().IsRegular() {
+		return errors.New("it is no file")
+	}
+	ended := int64(0)
+	if err := f.read(func(_ string, e entry, _ int64) { ended = e.at + padded(e.size) + 2*archiveBlock }); err != nil {
+		return err
+	}
+	if len(f.entries) == 0 || f.entries[introduction].at != archiveBlock {
+		return ErrFormat
+	}
+	if info.Size() < ended {
+		return fmt.Errorf("%w: %d bytes are missing at least: copy it again", ErrDamaged, ended-info.Size())
+	}
+	return nil
+}
+
+// read goes through the entries, and tells of each where its header begins.
+func (f *File) read(each func(name string, e entry, begins int64)) error {
+	if _, err := f.file.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	info, err := f.file.Stat()
+	if err != nil {
+		return err
+	}
+	for r, begins := tar.NewReader(f.file), int64(0); ; {
+		header, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			if len(f.entries) == 0 {
+				return ErrFormat
+			}
+			return fmt.Errorf("%w after %d bytes: copy it again", ErrDamaged, begins)
+		}
+		at, err := f.file.Seek(0, io.SeekCurrent)
+		if err != nil {
+			return err
+		}
+		if len(f.entries) >= mostEntries || header.Typeflag != tar.TypeReg {
+			return ErrFormat
+		}
+		if header.Size > info.Size()-at {
+			return fmt.Errorf("%w: %d bytes are missing at least: copy it again", ErrDamaged, header.Size-(info.Size()-at))
+		}
+		e := entry{at, header.Size}
+		f.entries[header.Name] = e
+		each(header.Name, e, begins)
+		begins = at + padded(header.Size)
+	}
+}
+
+func padded(size int64) int64 { return (size + archiveBlock - 1) / archiveBlock * archiveBlock }
+
+// append writes an entry behind the others.
+func (f *File) append(name string, data []byte) error {
+	out := io.NewOffsetWriter(f.file, f.end)
+	w := tar.NewWriter(out)
+	header := &tar.Header{Name: name, Size: int64(len(data)), Mode: 0o600, ModTime: time.Unix(0, 0), Format: tar.FormatUSTAR}
+	if err := w.WriteHeader(header); err != nil {
+		return err
+	}
+	if _, err := w.Write(data); err != nil {
+		return err
+	}
+	if err := errors.Join(w.Flush(), f.file.Sync()); err != nil { // the next one may count on it
+		return err
+	}
+	f.entries[name] = entry{f.end + archiveBlock, int64(len(data))}
+	f.end += archiveBlock + padded(int64(len(data)))
+	return nil
+}
+
+func (f *File) String() string { return f.path }
+
+// Prepare implements repository.Place: there are no directories.
+func (f *File) Prepare(context.Context, []string) error { return nil }
+
+// Put implements repository.Place.
+func (f *File) Put(ctx context.Context, name string, data []byte) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if strings.HasPrefix(name, notices) {
+		f.work[name] = append([]byte(nil), data...)
+		return nil
+	}
+	if f.sealed {
+		return fmt.Errorf("write %s: %w", f.path, fs.ErrPermission)
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if err := f.room(int64(len(data))); err != nil {
+		return err
+	}
+	err := f.append(name, data)
+	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
+		err = fmt.Errorf("%w for %s: %w", ErrFull, f.path, err)
+	}
+	return err
+}
+
+// room says whether so many bytes more leave others what they shall have.
+func (f *File) room(length int64) error {
+	if f.Leave == nil {
+		return nil
+	}
+	var stat unix.Statfs_t
+	if err := unix.Fstatfs(int(f.file.Fd()), &stat); err != nil {
+		return err
+	}
+	free, spare := int64(stat.Bavail)*stat.Bsize, f.Leave(int64(stat.Blocks)*stat.Bsize)
+	if free-length < spare {
+		return fmt.Errorf("%w for %s: %d MiB are free, and %d are left for others", ErrFull, f.path, free>>20, spare>>20)
+	}
+	return nil
+}
+
+// Get implements repository.Place.
+func (f *File) Get(_ context.Context, name string, offset, length int64) ([]byte, error) {
+	f.mu.Lock()
+	data, noted := f.work[name]
+	e, there := f.entries[name]
+	f.mu.Unlock()
+	if noted {
+		offset = min(offset, int64(len(data)))
+		return data[offset:][:min(length, int64(len(data))-offset)], nil
+	}
+	if !there {
+		return nil, fmt.Errorf("%w in %s: %s", ErrNotFound, f.path, name)
+	}
+	part := make([]byte, max(0, min(length, e.size-offset)))
+	if _, err := f.file.ReadAt(part, e.at+offset); err != nil {
+		return nil, fmt.Errorf("read %s: %w", f.path, err)
+	}
+	return part, nil
+}
+
+// List implements repository.Place.
+func (f *File) List(_ context.Context, prefix string, each func(string, int64) error) error {
+	type found struct {
+		name string
+		size int64
+	}
+	var list []found
+	f.mu.Lock()
+	for name, e := range f.entries {
+		if strings.HasPrefix(name, prefix) {
+			list = append(list, found{name, e.size})
+		}
+	}
+	for name, data := range f.work {
+		if strings.HasPrefix(name, prefix) {
+			list = append(list, found{name, int64(len(data))})
+		}
+	}
+	f.mu.Unlock()
+	for _, one := range list {
+		if err := each(one.name, one.size); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Remove implements repository.Place. The bytes stay, for who goes on with the file.
+func (f *File) Remove(_ context.Context, name string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.work, name)
+	delete(f.entries, name)
+	return nil
+}
+
+// Finish completes the file, gives it its name, and closes it.
+func (f *File) Finish() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	end := make([]byte, 2*archiveBlock)
+	_, err := f.file.WriteAt(end, f.end)
+	if err == nil {
+		err = f.file.Sync()
+	}
+	if err = errors.Join(err, f.file.Close()); err != nil {
+		return fmt.Errorf("complete %s: %w", f.path, err)
+	}
+	// Not over a file that somebody has made meanwhile.
+	if err := unix.Renameat2(unix.AT_FDCWD, f.path+partial, unix.AT_FDCWD, f.path, unix.RENAME_NOREPLACE); errors.Is(err, unix.EINVAL) {
+		err = os.Rename(f.path+partial, f.path) // the file system cannot
+		if err != nil {
+			return err
+		}
+	} else if err != nil {
+		return fmt.Errorf("give %s its name: %w", f.path, err)
+	}
+	dir, err := os.Open(filepath.Dir(f.path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// Close leaves a file as it is.
+func (f *File) Close() error { return f.file.Close() }

@@ -1,0 +1,190 @@
+package repository
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+func archiveContent(seed byte, size int) []byte {
+	data := make([]byte, size)
+	_, _ = rand.NewChaCha8([32]byte{seed}).Read(data)
+	return data
+}
+
+// archiveKeep puts a snapshot of one stream into a file, and says what it has added.
+func archiveKeep(t *testing.T, f *File, data []byte) Snapshot {
+	t.Helper()
+	r, err := Open(t.Context(), f, Options{Alone: true})
+	if errors.Is(err, ErrAway) || errors.Is(err, ErrNotFound) {
+		r, err = Init(t.Context(), f, Options{Alone: true})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	w, err := r.Begin(t.Context(), nil)
+	if err == nil {
+		err = w.Stream(t.Context(), "disk", int64(len(data)), BytesSource(data), nil)
+	}
+	var made Snapshot
+	if err == nil {
+		made, err = w.Commit(t.Context(), Description{Guest: "g", Time: time.Now()})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return made
+}
+
+func TestArchive(t *testing.T) {
+	path, data := filepath.Join(t.TempDir(), "web.vmctl"), archiveContent(1, 3<<20+5)
+	f, err := Create(path, "a guest")
+	if err != nil {
+		t.Fatal(err)
+	}
+	archiveKeep(t, f, data)
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		t.Error("it has its name before it is complete")
+	}
+	if err := f.Finish(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Create(path, ""); !errors.Is(err, fs.ErrExist) {
+		t.Errorf("written over: %v", err)
+	}
+	if out, err := exec.Command("tar", "-xOf", path, introduction).Output(); err != nil || string(out) != "a guest" {
+		t.Errorf("for people: %q, %v", out, err)
+	}
+	if f, err = ArchiveOpen(path); err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	r, err := Open(t.Context(), f, Options{Alone: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	all, err := r.Snapshots(t.Context())
+	if err != nil || len(all) != 1 {
+		t.Fatalf("%d snapshots, %v", len(all), err)
+	}
+	stream, err := r.OpenStream(t.Context(), all[0].ID, "disk")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := io.ReadAll(io.NewSectionReader(stream, 0, stream.Size())); err != nil || !bytes.Equal(got, data) {
+		t.Errorf("it has another content: %v", err)
+	}
+}
+
+// TestAnotherGuest finds nothing in its file of one whose export was broken off.
+func TestAnotherGuest(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "guest.vmctl")
+	f, err := Create(path, "the guest web")
+	if err != nil {
+		t.Fatal(err)
+	}
+	archiveKeep(t, f, archiveContent(1, 3<<20))
+	if err := f.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if f, err = Create(path, "the guest sql"); err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if info, err := f.file.Stat(); err != nil || len(f.entries) != 1 || info.Size() > 2*archiveBlock {
+		t.Errorf("it has %d entries, %+v: %v", len(f.entries), info, err)
+	}
+}
+
+// TestStrangeFiles: what is none, or lacks something, is told as such, at once.
+func TestStrangeFiles(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "web.vmctl")
+	f, err := Create(path, "a guest")
+	if err != nil {
+		t.Fatal(err)
+	}
+	archiveKeep(t, f, archiveContent(3, 3<<20))
+	if err := f.Finish(); err != nil {
+		t.Fatal(err)
+	}
+	whole, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tarred := filepath.Join(dir, "other.tar")
+	if out, err := exec.Command("tar", "-cf", tarred, "-C", "/etc", "hostname").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	other, err := os.ReadFile(tarred)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, test := range map[string]struct {
+		data []byte
+		want error
+	}{
+		"nothing":           {nil, ErrFormat},
+		"a text":            {[]byte("<html>not found</html>"), ErrFormat},
+		"zeroes":            {make([]byte, 4096), ErrFormat},
+		"another tar":       {other, ErrFormat},
+		"the half":          {whole[:len(whole)/2], ErrDamaged},
+		"without an end":    {whole[:len(whole)-1025], ErrDamaged},
+		"with a bad header": {append(append(bytes.Clone(whole[:1024]), bytes.Repeat([]byte{7}, 512)...), whole[1536:]...), ErrDamaged},
+	} {
+		if err := os.WriteFile(path, test.data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if f, err := ArchiveOpen(path); !errors.Is(err, test.want) {
+			t.Errorf("%s: %v, want %v", name, err, test.want)
+			if err == nil {
+				f.Close()
+			}
+		}
+	}
+}
+
+// TestLeavesRoom: a file beside the disks of guests takes nothing that these need.
+func TestLeavesRoom(t *testing.T) {
+	f, err := Create(filepath.Join(t.TempDir(), "web.vmctl"), "a guest")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	f.Leave = func(total int64) int64 { return total }
+	if err := f.Put(t.Context(), "packs/1", []byte("much")); !errors.Is(err, ErrFull) {
+		t.Errorf("written: %v", err)
+	}
+}
+
+// TestGoesOnAmidAnEntry is how a full disk or a power cut leaves a file.
+func TestGoesOnAmidAnEntry(t *testing.T) {
+	path, data := filepath.Join(t.TempDir(), "web.vmctl"), archiveContent(4, 4096)
+	f, err := Create(path, "a guest")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"packs/1", "packs/2", "packs/3"} {
+		err = errors.Join(err, f.Put(t.Context(), name, data))
+	}
+	if err := errors.Join(err, f.file.Truncate(f.end-1000), f.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if f, err = Create(path, "a guest"); err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if got, err := f.Get(t.Context(), "packs/1", 0, 4096); err != nil || !bytes.Equal(got, data) {
+		t.Errorf("what was complete is gone: %v", err)
+	}
+	if _, err := f.Get(t.Context(), "packs/3", 0, 1); !errors.Is(err, ErrNotFound) {
+		t.Errorf("what was cut off: %v", err)
+	}
+}

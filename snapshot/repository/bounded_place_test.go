@@ -1,0 +1,63 @@
+package repository
+
+import (
+	"crypto/rand"
+	"errors"
+	"testing"
+)
+
+// TestLimit fills a place up to its limit: what does not fit is refused, what is there stays whole,
+// and after a prune there is room again.
+func TestLimit(t *testing.T) {
+	directory := &Directory{Path: t.TempDir()}
+	place := New(directory, 3<<20)
+	r, err := Init(t.Context(), place, Options{Alone: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	keep := func() (Snapshot, error) {
+		data := make([]byte, 2<<20)
+		_, _ = rand.Read(data)
+		w, err := r.Begin(t.Context(), nil)
+		if err != nil {
+			return Snapshot{}, err
+		}
+		if err = w.Stream(t.Context(), "disk", int64(len(data)), BytesSource(data), nil); err == nil {
+			var made Snapshot
+			if made, err = w.Commit(t.Context(), Description{Guest: "guest"}); err == nil {
+				return made, nil
+			}
+		}
+		return Snapshot{}, errors.Join(err, w.Abort())
+	}
+	first, err := keep()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if used, err := place.Used(t.Context()); err != nil || used < 2<<20 || used > 3<<20 {
+		t.Errorf("%d bytes are used: %v", used, err)
+	}
+	if _, err := keep(); !errors.Is(err, ErrFull) {
+		t.Fatalf("beyond the limit: %v", err)
+	}
+	if _, err := r.Get(t.Context(), first.ID); err != nil {
+		t.Error(err)
+	}
+	if err := r.Remove(t.Context(), first.ID); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := r.Prune(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := keep(); err != nil {
+		t.Errorf("after a prune: %v", err)
+	}
+	// Another host has written as well.
+	other, err := Open(t.Context(), directory, Options{Alone: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if left, err := other.Snapshots(t.Context()); err != nil || len(left) != 1 {
+		t.Errorf("there are %d snapshots: %v", len(left), err)
+	}
+}

@@ -1,0 +1,84 @@
+package repository
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+)
+
+// mostFile is larger than any file of a repository.
+const mostFile = 64 << 20
+
+// Handler serves a place to another host.
+func Handler(place Place) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		name := strings.TrimPrefix(r.URL.Path, "/")
+		var err error
+		switch {
+		case r.Method == http.MethodPut:
+			var data []byte
+			if data, err = io.ReadAll(http.MaxBytesReader(w, r.Body, mostFile)); err == nil {
+				err = place.Put(r.Context(), name, data)
+			}
+		case r.Method == http.MethodDelete:
+			err = place.Remove(r.Context(), name)
+		case r.URL.Query().Get("list") != "":
+			distantList(w, r, place, name)
+			return
+		default:
+			distantGet(w, r, place, name)
+			return
+		}
+		if err != nil {
+			fail(w, err)
+		}
+	})
+}
+
+func fail(w http.ResponseWriter, err error) {
+	for status, known := range failures {
+		if errors.Is(err, known) {
+			http.Error(w, err.Error(), status)
+			return
+		}
+	}
+	http.Error(w, err.Error(), http.StatusInternalServerError)
+}
+
+func distantGet(w http.ResponseWriter, r *http.Request, place Place, name string) {
+	offset, err := strconv.ParseInt(r.URL.Query().Get("offset"), 10, 64)
+	length, bad := strconv.ParseInt(r.URL.Query().Get("length"), 10, 64)
+	if err = errors.Join(err, bad); err != nil || offset < 0 || length < 0 {
+		http.Error(w, fmt.Sprintf("%d bytes at %d: %v", length, offset, err), http.StatusBadRequest)
+		return
+	}
+	data, err := place.Get(r.Context(), name, offset, min(length, mostFile))
+	if err != nil {
+		fail(w, err)
+		return
+	}
+	w.Header().Set("Content-Length", strconv.Itoa(len(data)))
+	_, _ = w.Write(data)
+}
+
+// distantList writes a line a file, and an empty one at the end.
+func distantList(w http.ResponseWriter, r *http.Request, place Place, prefix string) {
+	out, begun := bufio.NewWriter(w), false
+	err := place.List(r.Context(), prefix, func(name string, size int64) error {
+		begun = true
+		_, err := fmt.Fprintf(out, "%d %s\n", size, name)
+		return err
+	})
+	if err != nil {
+		if !begun {
+			fail(w, err)
+		}
+		return // incomplete, as the other end sees
+	}
+	_, _ = fmt.Fprint(out, "0 \n")
+	_ = out.Flush()
+}

@@ -1,0 +1,130 @@
+package repository
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// DistantPlace is a repository.Place on another host.
+type DistantPlace struct {
+	client *http.Client
+	name   string
+}
+
+// NewPlace reaches the handler of the host with this name through transport.
+func NewPlace(name string, transport http.RoundTripper) *DistantPlace {
+	return &DistantPlace{&http.Client{Transport: transport}, name}
+}
+
+func (p *DistantPlace) String() string { return "node " + p.name }
+
+// failures are the errors that the other end tells of, by their status.
+var failures = map[int]error{http.StatusNotFound: ErrNotFound, http.StatusInsufficientStorage: ErrFull, http.StatusBadGateway: ErrAway}
+
+// do makes a request about a file or directory. Whoever gets the answer closes it.
+func (p *DistantPlace) do(ctx context.Context, method, name string, query url.Values, body []byte) (io.ReadCloser, error) {
+	to := url.URL{Scheme: "http", Host: "node", Path: "/" + name, RawQuery: query.Encode()}
+	request, err := http.NewRequestWithContext(ctx, method, to.String(), bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	response, err := p.client.Do(request)
+	if errors.Is(err, io.EOF) { // to who reads a stream, that is the end of its data
+		err = io.ErrUnexpectedEOF
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: %s does not answer: %w", ErrAway, p, err)
+	}
+	if response.StatusCode == http.StatusOK {
+		return response.Body, nil
+	}
+	text, _ := io.ReadAll(io.LimitReader(response.Body, 4<<10))
+	response.Body.Close()
+	if known := failures[response.StatusCode]; known != nil {
+		return nil, fmt.Errorf("%w on %s: %s", known, p, strings.TrimSpace(string(text)))
+	}
+	return nil, fmt.Errorf("%s: %s: %s", p, response.Status, strings.TrimSpace(string(text)))
+}
+
+// Prepare does nothing: the other host has made its own repository.
+func (p *DistantPlace) Prepare(context.Context, []string) error { return nil }
+
+// Put implements repository.Place. It rests for as long as it took: others need the way to
+// the other host more.
+func (p *DistantPlace) Put(ctx context.Context, name string, data []byte) error {
+	began := time.Now()
+	answer, err := p.do(ctx, http.MethodPut, name, nil, data)
+	if err != nil {
+		return err
+	}
+	rest := time.NewTimer(time.Since(began))
+	defer rest.Stop()
+	select {
+	case <-rest.C:
+	case <-ctx.Done():
+	}
+	return answer.Close()
+}
+
+// Get implements repository.Place.
+func (p *DistantPlace) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+	query := url.Values{"offset": {strconv.FormatInt(offset, 10)}, "length": {strconv.FormatInt(length, 10)}}
+	answer, err := p.do(ctx, http.MethodGet, name, query, nil)
+	if err != nil {
+		return nil, err
+	}
+	defer answer.Close()
+	data, err := io.ReadAll(io.LimitReader(answer, length+1))
+	if err == nil && int64(len(data)) > length {
+		err = fmt.Errorf("%s answered with more than was asked for", p)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: read %s of %s: %w", ErrAway, name, p, err)
+	}
+	return data, nil
+}
+
+// List implements repository.Place.
+func (p *DistantPlace) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
+	answer, err := p.do(ctx, http.MethodGet, prefix, url.Values{"list": {"true"}}, nil)
+	if err != nil {
+		return err
+	}
+	defer answer.Close()
+	lines, ended := bufio.NewScanner(answer), false
+	for lines.Scan() {
+		size, name, _ := strings.Cut(lines.Text(), " ")
+		if ended = name == ""; ended {
+			break
+		}
+		n, err := strconv.ParseInt(size, 10, 64)
+		if err != nil {
+			return fmt.Errorf("%s answered with %q: %w", p, lines.Text(), err)
+		}
+		if err := each(name, n); err != nil {
+			return err
+		}
+	}
+	if !ended {
+		return fmt.Errorf("%w: the list of %s is incomplete (%v)", ErrAway, p, lines.Err())
+	}
+	return nil
+}
+
+// Remove implements repository.Place.
+func (p *DistantPlace) Remove(ctx context.Context, name string) error {
+	answer, err := p.do(ctx, http.MethodDelete, name, nil, nil)
+	if err != nil {
+		return err
+	}
+	return answer.Close()
+}

@@ -1,0 +1,124 @@
+package repository
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"vmctl/store/seedtest"
+)
+
+var distantRandom = seedtest.New()
+
+// via sends all requests to a test server, which may be cut off.
+type via struct {
+	server *httptest.Server
+	cut    atomic.Bool
+	sent   atomic.Int64
+}
+
+func (v *via) RoundTrip(r *http.Request) (*http.Response, error) {
+	if v.cut.Load() {
+		return nil, io.ErrUnexpectedEOF
+	}
+	r = r.Clone(r.Context())
+	r.URL.Host = v.server.Listener.Addr().String()
+	v.sent.Add(r.ContentLength)
+	return http.DefaultTransport.RoundTrip(r)
+}
+
+// TestRepositoryElsewhere writes to the repository of another host, while that writes to it
+// as well: both read all of it, what both have is sent once, and a cut is told as such.
+func TestRepositoryElsewhere(t *testing.T) {
+	ctx := t.Context()
+	here := &Directory{Path: t.TempDir()}
+	own, err := Init(ctx, here, Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := httptest.NewServer(Handler(here))
+	defer server.Close()
+	way := &via{server: server}
+	away, err := Open(ctx, NewPlace("b", way), Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	content := make([]byte, 5<<20+17)
+	for i := range content {
+		content[i] = byte(distantRandom.IntN(256))
+	}
+	keep := func(in *Repository) Snapshot {
+		t.Helper()
+		w, err := in.Begin(ctx, nil)
+		if err == nil {
+			err = w.Stream(ctx, "disk", int64(len(content)), BytesSource(content), nil)
+		}
+		var made Snapshot
+		if err == nil {
+			made, err = w.Commit(ctx, Description{Guest: "g", Time: time.Now()})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		return made
+	}
+	first := keep(own)
+	before := way.sent.Load()
+	second := keep(away)
+	if sent := way.sent.Load() - before; sent > int64(len(content))/10 {
+		t.Errorf("%d bytes were sent that are there", sent)
+	}
+	content[0]++
+	third := keep(away)
+	for _, in := range []*Repository{own, away} {
+		all, err := in.Snapshots(ctx)
+		if err != nil || len(all) != 3 {
+			t.Fatalf("there are %d snapshots: %v", len(all), err)
+		}
+		if err := in.Remove(ctx, second.ID); err != nil && !errors.Is(err, ErrNotFound) {
+			t.Fatal(err)
+		}
+		keep(in)
+		for _, id := range []string{first.ID, third.ID} {
+			stream, err := in.OpenStream(ctx, id, "disk")
+			if err != nil {
+				t.Fatal(err)
+			}
+			got, err := io.ReadAll(io.NewSectionReader(stream, 0, stream.Size()))
+			if err != nil || !bytes.Equal(got[1:], content[1:]) || (got[0] == content[0]) != (id == third.ID) {
+				t.Errorf("%s has another content: %v", id, err)
+			}
+		}
+	}
+	if _, err := away.Get(ctx, "0123456789abcdef0123456789abcdef"); !errors.Is(err, ErrNotFound) {
+		t.Errorf("what is not there: %v", err)
+	}
+	way.cut.Store(true)
+	bound, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	if _, err := away.Snapshots(bound); !errors.Is(err, ErrAway) {
+		t.Errorf("a host that does not answer: %v", err)
+	}
+	if err := here.Put(ctx, "../x", nil); err == nil {
+		t.Error("a name led out of the place")
+	}
+}
+
+// hangsUp is a host that closes the connection without an answer.
+type hangsUp struct{}
+
+func (hangsUp) RoundTrip(*http.Request) (*http.Response, error) { return nil, io.EOF }
+
+// TestHangUpIsNoEnd: who reads a stream takes io.EOF for the end of its data, and writes zeroes.
+func TestHangUpIsNoEnd(t *testing.T) {
+	_, err := NewPlace("b", hangsUp{}).Get(t.Context(), "packs/0/0", 0, 1)
+	if !errors.Is(err, ErrAway) || errors.Is(err, io.EOF) {
+		t.Errorf("it says %v", err)
+	}
+}

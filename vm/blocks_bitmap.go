@@ -1,0 +1,128 @@
+package vm
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"vmctl/vm/qmp"
+)
+
+// Tracking controls how QEMU records the writes to a guest's disks: in dirty bitmaps, which last
+// as long as QEMU, and through the filter of the activity log.
+type Tracking struct {
+	Monitor qmp.Executor
+	Disks   []BlocksDisk
+	Intent  string // unix socket of the activity log's NBD server, with an export for each disk
+	Export  string // QEMU's own NBD socket
+}
+
+// writtenPrefix begins the names of the bitmaps. Together they have every write since the
+// oldest one was added.
+const writtenPrefix = "written-"
+
+// Rotate adds an empty bitmap to every disk, and returns its name. QEMU completes all writes
+// in flight first, so each write that only an older bitmap has is mirrored by then.
+func (t *Tracking) Rotate(ctx context.Context) (name string, err error) {
+	name = writtenPrefix + rand.Text()
+	var actions []object
+	for _, d := range t.Disks {
+		bitmap := object{"node": First(d.Number).Top, "name": name, "granularity": chunk}
+		actions = append(actions, object{"type": "block-dirty-bitmap-add", "data": bitmap})
+	}
+	if err := t.Monitor.Execute(ctx, "transaction", object{"actions": actions}, nil); err != nil {
+		return "", fmt.Errorf("add dirty bitmaps to the disks: %w", err)
+	}
+	return name, nil
+}
+
+// DropBitmaps removes all bitmaps but the one that Rotate has returned.
+func (t *Tracking) DropBitmaps(ctx context.Context, keep string) error {
+	there, err := list(ctx, t.Monitor)
+	if err != nil {
+		return err
+	}
+	for _, d := range t.Disks {
+		top := First(d.Number).Top
+		names, _ := writtenBitmaps(there[top])
+		for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == keep }) {
+			if err := d.do(ctx, "block-dirty-bitmap-remove", object{"node": top, "name": name}); err != nil {
+				return fmt.Errorf("remove a dirty bitmap of disk %s: %w", d.Name, err)
+			}
+		}
+	}
+	return nil
+}
+
+func writtenBitmaps(top node) (names []string, bytes int64) {
+	for _, b := range top.Bitmaps {
+		if strings.HasPrefix(b.Name, writtenPrefix) {
+			names, bytes = append(names, b.Name), bytes+b.Count
+		}
+	}
+	return names, bytes
+}
+
+// ReadBitmaps calls read for each disk that has bitmaps. export names both an NBD export and
+// the union of the bitmaps in it; it is empty if nothing was written. Callers that may run at
+// the same time use different labels.
+func (t *Tracking) ReadBitmaps(ctx context.Context, label string, read func(disk, export string) error) error {
+	there, err := list(ctx, t.Monitor)
+	if err != nil {
+		return err
+	}
+	for _, d := range t.Disks {
+		switch names, bytes := writtenBitmaps(there[First(d.Number).Top]); {
+		case len(names) == 0:
+		case bytes == 0:
+			err = read(d.Name, "")
+		default:
+			err = t.readBitmap(ctx, d, fmt.Sprint(label, d.Number), names, read)
+		}
+		if err != nil {
+			return fmt.Errorf("read the dirty bitmap of disk %s: %w", d.Name, err)
+		}
+	}
+	return nil
+}
+
+// readBitmap exports a copy, because QEMU exports no bitmap that still records.
+func (t *Tracking) readBitmap(ctx context.Context, d BlocksDisk, name string, from []string, read func(disk, export string) error) (err error) {
+	top := First(d.Number).Top
+	remove := func() error {
+		_, err := d.endExports(ctx, func(id, _ string) bool { return id == name })
+		if err == nil {
+			err = d.do(ctx, "block-dirty-bitmap-remove", object{"node": top, "name": name})
+		}
+		return err
+	}
+	add := object{"node": top, "name": name, "granularity": chunk, "disabled": true}
+	if d.do(ctx, "block-dirty-bitmap-add", add) != nil { // an earlier agent may have left it
+		if err := errors.Join(remove(), d.do(ctx, "block-dirty-bitmap-add", add)); err != nil {
+			return err
+		}
+	}
+	defer func() { err = errors.Join(err, remove()) }()
+	if err := d.do(ctx, "block-dirty-bitmap-merge", object{"node": top, "target": name, "bitmaps": from}); err != nil {
+		return err
+	}
+	if err := d.serve(ctx, t.Export); err != nil {
+		return err
+	}
+	if err := d.do(ctx, "block-export-add", object{"type": "nbd", "id": name, "node-name": top, "name": name, "bitmaps": []string{name}}); err != nil {
+		return err
+	}
+	return read(d.Name, name)
+}
+
+// serve starts QEMU's NBD server unless it runs.
+func (d BlocksDisk) serve(ctx context.Context, socket string) error {
+	err := d.do(ctx, "nbd-server-start", object{"addr": object{"type": "unix", "data": object{"path": socket}}})
+	if err != nil && strings.Contains(err.Error(), "already running") {
+		return nil
+	}
+	return err
+}

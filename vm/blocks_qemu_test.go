@@ -1,0 +1,160 @@
+package vm
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"vmctl/vm/disk"
+	"vmctl/vm/qmp/qmptest"
+)
+
+const size = 64 << 20
+
+// bench is a QEMU with one disk, and what is on record of it.
+type bench struct {
+	t      *testing.T
+	dir    string
+	qemu   qmptest.QEMU
+	record string // the disk's file
+	wrote  int
+}
+
+func newBench(t *testing.T) *bench {
+	dir := t.TempDir()
+	b := &bench{t: t, dir: dir, record: filepath.Join(dir, "first.raw")}
+	b.make(b.record, "raw")
+	b.qemu = qmptest.StartQEMU(t, dir, b.record)
+	return b
+}
+
+func (b *bench) make(path, format string) {
+	b.t.Helper()
+	if err := (disk.Tool{}).Create(b.t.Context(), disk.Request{Path: path, Format: format, Size: size}); err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+// write has the guest write a pattern of its own to the next of 32 places.
+func (b *bench) write() {
+	b.t.Helper()
+	b.wrote++
+	b.qemu.IO(b.t, fmt.Sprintf("write -P %d %dM 64k", b.wrote%250+1, b.wrote%32))
+}
+
+// holds says that QEMU has the disk in the file on record, with all that was written,
+// reads it, and has no other open.
+func (b *bench) holds(what string) {
+	b.t.Helper()
+	for i := max(1, b.wrote-31); i <= b.wrote; i++ {
+		b.qemu.IO(b.t, fmt.Sprintf("read -P %d %dM 64k", i%250+1, i%32))
+	}
+	nodes, err := list(b.t.Context(), b.qemu)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	names := []string{}
+	for name := range nodes {
+		if strings.HasPrefix(name, "top") || strings.HasPrefix(name, "d") || strings.HasPrefix(name, "f") || strings.HasPrefix(name, "from") {
+			names = append(names, name)
+		}
+	}
+	now, sizes, err := Of(b.t.Context(), b.qemu, 0)
+	if err != nil || len(names) != 3 || sizes[0] != size || nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record || len(nodes[now[0].Base].Bitmaps) > 0 {
+		b.t.Fatalf("%s: %v: QEMU has %v, the disk of %d bytes in %s, and not in %s", what, err, names, sizes[0], nodes[now[0].File].File, b.record)
+	}
+}
+
+// move has an agent move the disk, and put on record what it has decided.
+func (b *bench) move(d BlocksDisk, to, format string) (told int64, err error) {
+	err = d.Copy(b.t.Context(), to, format, func(done, _ int64) { told = done })
+	if err == nil {
+		err = d.Finish(b.t.Context())
+	}
+	if err == nil {
+		b.record = to
+		_, _, err = d.Settle(b.t.Context(), to)
+	}
+	return told, err
+}
+
+// TestMove moves a disk to and fro between files and formats, under the mirror that it has.
+// It stays thin, and what the guest writes afterwards is in the new file alone, and in the
+// mirror's. Who reads its export reads the new file.
+func TestMove(t *testing.T) {
+	b := newBench(t)
+	peer := filepath.Join(b.dir, "peer.raw")
+	b.make(peer, "raw")
+	for _, c := range []struct {
+		command string
+		args    object
+	}{
+		{"blockdev-add", object{"driver": "file", "node-name": "p", "filename": peer}},
+		{"blockdev-mirror", object{"job-id": "m0", "device": "top0", "target": "p", "sync": "none", "copy-mode": "write-blocking"}},
+		{"nbd-server-start", object{"addr": object{"type": "unix", "data": object{"path": filepath.Join(b.dir, "nbd")}}}},
+		{"block-export-add", object{"type": "nbd", "id": "ex-d0", "node-name": "d0", "name": "disk", "writable": false}},
+	} {
+		if err := b.qemu.Execute(t.Context(), c.command, c.args, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	d := BlocksDisk{Monitor: b.qemu, Name: "disk", Device: blocksDevice}
+	for n, format := range []string{"qcow2", "raw", "raw", "qcow2"} {
+		b.write()
+		from, to := b.record, filepath.Join(b.dir, fmt.Sprintf("%d, \"x\".%s", n, format))
+		b.make(to, format)
+		if told, err := b.move(d, to, format); err != nil || told != size {
+			t.Fatalf("%s: %v; %d bytes were told", to, err, told)
+		}
+		b.write()
+		b.holds(to)
+		b.qemu.IO(t, "flush") // or another program does not see it in a qcow2 image
+		var stat syscall.Stat_t
+		if err := syscall.Stat(to, &stat); err != nil || stat.Blocks*512 > 4<<20 {
+			t.Errorf("%s takes %d bytes: %v", to, stat.Blocks*512, err)
+		}
+		if out, err := exec.Command("qemu-img", "compare", "-U", from, to).CombinedOutput(); err == nil {
+			t.Errorf("the old file has what was written after the move: %s", out)
+		}
+		shown := filepath.Join(b.dir, "shown.raw")
+		if out, err := exec.Command("qemu-img", "convert", "-O", "raw", "nbd+unix:///disk?socket="+filepath.Join(b.dir, "nbd"), shown).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		here, err := os.ReadFile(shown)
+		there, failed := os.ReadFile(peer)
+		if err != nil || failed != nil || !bytes.Equal(here, there) {
+			t.Errorf("after the move to %s its mirror has another content: %v, %v", to, err, failed)
+		}
+	}
+}
+
+// TestRunningGuestKeepsItsFile: what is on record does not count for a guest that runs: it
+// may have written since.
+func TestRunningGuestKeepsItsFile(t *testing.T) {
+	b := newBench(t)
+	b.write()
+	to := filepath.Join(b.dir, "to.raw")
+	b.make(to, "raw")
+	d := BlocksDisk{Monitor: b.qemu, Device: blocksDevice}
+	if err := errors.Join(d.Copy(t.Context(), to, "raw", func(int64, int64) {}), d.Finish(t.Context()), d.slow(t.Context(), leastRate)); err != nil {
+		t.Fatal(err)
+	}
+	if err := b.qemu.Execute(t.Context(), "cont", nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	if is, format, err := d.Settle(t.Context(), to); err != nil || is != b.record || format != "raw" {
+		t.Fatalf("in %s, %s: %v", is, format, err)
+	}
+	for range leastRate * 4 {
+		b.write()
+	}
+	b.holds("after it went on")
+}
+
+const blocksDevice = "/machine/peripheral/vd0/virtio-backend"

@@ -1,0 +1,47 @@
+//go:build long
+
+package vm
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"testing"
+
+	"vmctl/vm/disk"
+)
+
+// TestViewCutAnywhere has the agent die after each command: the next one ends what there is,
+// and the disk has all that was written.
+func TestViewCutAnywhere(t *testing.T) {
+	b := newBench(t)
+	for commands := 0; ; commands++ {
+		b.write()
+		views := Views{{Monitor: &dying{b.qemu, commands}, Name: "disk"}}
+		err := views.Prepare(t.Context(), disk.Tool{}, b.scratch())
+		if err == nil {
+			err = views.Begin(t.Context(), "x")
+		}
+		b.write()
+		if err == nil {
+			_, err = views.Show(t.Context(), 0, filepath.Join(b.dir, "nbd"), "x")
+		}
+		if err == nil {
+			err = views.End(t.Context())
+		}
+		if err != nil && !errors.Is(err, errDead) {
+			t.Fatalf("after %d commands: %v", commands, err)
+		}
+		left := Views{{Monitor: b.qemu}}
+		if err := errors.Join(left.End(t.Context()), left.Forget(t.Context(), func(string) bool { return true })); err != nil {
+			t.Fatalf("cut after %d commands: %v", commands, err)
+		}
+		b.holds(fmt.Sprintf("cut after %d commands", commands))
+		if err == nil {
+			if commands < 10 {
+				t.Errorf("it took %d commands only", commands)
+			}
+			return
+		}
+	}
+}

@@ -1,0 +1,229 @@
+package vm
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"vmctl/vm/disk"
+	"vmctl/vm/qmp"
+)
+
+// seen reads a view piece by piece.
+func (b *bench) seen(socket string, of Exports) []byte {
+	b.t.Helper()
+	path := filepath.Join(b.dir, "seen.raw")
+	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", ViewPiece), "if=nbd+unix:///"+of.View+"?socket="+socket, "of="+path).CombinedOutput()
+	if err != nil {
+		b.t.Fatalf("%v: %s", err, out)
+	}
+	return b.content(path)
+}
+
+func (b *bench) content(path string) []byte {
+	b.t.Helper()
+	content, err := os.ReadFile(path)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return content
+}
+
+// nodes are all that QEMU has.
+func (b *bench) nodes() (names []string) {
+	b.t.Helper()
+	there, err := list(b.t.Context(), b.qemu)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	for name := range there {
+		if !strings.HasPrefix(name, "#") {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// TestView reads a disk as it was at one instant, while the guest overwrites it, discards
+// and writes zeroes, also under a mirror, which carries all of that. Nothing is left of the
+// view.
+func TestView(t *testing.T) {
+	b := newBench(t)
+	views, socket := Views{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
+	for n, mirrored := range []bool{false, true, true} {
+		if mirrored && n == 1 {
+			b.mirror()
+		}
+		for range 5 {
+			b.write()
+		}
+		b.qemu.IO(t, "flush")
+		was := b.content(b.record)
+		if err := errors.Join(views.Prepare(t.Context(), disk.Tool{}, b.scratch()), views.Begin(t.Context(), fmt.Sprint(n))); err != nil {
+			t.Fatal(err)
+		}
+		for range 20 {
+			b.write()
+		}
+		b.qemu.IO(t, "write -z 1M 64k")
+		b.qemu.IO(t, "write -P 99 2M 64k")
+		b.qemu.IO(t, "discard 3M 64k")
+		b.qemu.IO(t, "discard 0 1M")
+		b.qemu.IO(t, "write -P 7 0 64k")
+		b.qemu.IO(t, "flush")
+		known, err := views.Since(t.Context())
+		if err != nil || len(known) != min(n+1, 2) || known[0] != fmt.Sprint(n) {
+			t.Fatalf("round %d: it is known what was written since %v: %v", n, known, err)
+		}
+		earlier := "" // the one before this view
+		if n > 0 {
+			earlier = known[1]
+		}
+		if _, err := views.Show(t.Context(), 0, socket, earlier); err != nil {
+			t.Fatal(err)
+		}
+		names, err := views.Show(t.Context(), 0, socket, earlier) // as after its server was started anew
+		if err != nil {
+			t.Fatal(err)
+		}
+		if seen := b.seen(socket, names); !bytes.Equal(seen, was) {
+			t.Errorf("round %d: the disk is not seen as it was: %s", n, differences(seen, was))
+		}
+		if bytes.Equal(b.content(b.record), was) {
+			t.Errorf("round %d: the guest has written nothing", n)
+		}
+		if err := errors.Join(views.End(t.Context()), views.End(t.Context()), views.Forget(t.Context(), func(name string) bool { return name != fmt.Sprint(n) })); err != nil {
+			t.Fatal(err)
+		}
+		if mirrored {
+			if peer := b.content(filepath.Join(b.dir, "peer.raw")); n == 2 && !bytes.Equal(peer, b.content(b.record)) {
+				t.Errorf("round %d: the mirror has lost writes", n)
+			}
+		}
+		for _, name := range b.nodes() {
+			if strings.ContainsAny(name[:1], "cosv") {
+				t.Errorf("round %d: %s is left", n, name)
+			}
+		}
+		b.write()
+	}
+}
+
+// listed is a QEMU that opens only the block drivers of a list, as that of RHEL.
+type listed map[string]bool // its nodes
+
+func (l listed) Execute(_ context.Context, command string, args, reply any) error {
+	a, _ := args.(object)
+	name, _ := a["node-name"].(string)
+	switch command {
+	case "query-named-block-nodes":
+		var nodes []object
+		for name := range l {
+			nodes = append(nodes, object{"node-name": name, "image": object{"virtual-size": size}})
+		}
+		data, err := json.Marshal(nodes)
+		return errors.Join(err, json.Unmarshal(data, reply))
+	case "blockdev-add":
+		if driver := a["driver"]; driver != "file" && driver != "raw" {
+			return &qmp.Error{Command: command, Class: qmp.ClassGeneric, Description: fmt.Sprintf("Driver '%s' is not whitelisted", driver)}
+		}
+		l[name] = true
+	case "blockdev-del":
+		delete(l, name)
+	}
+	return nil
+}
+
+// TestNoView: the user is told what to do where QEMU has no views, and nothing is left of the try.
+func TestNoView(t *testing.T) {
+	qemu := listed{"top0": true, "d0": true, "f0": true}
+	views := Views{{Monitor: qemu, Name: "disk"}}
+	if err := views.Prepare(t.Context(), disk.Tool{}, t.TempDir()); err == nil || !strings.Contains(err.Error(), "shut the guest down first") {
+		t.Errorf("prepare: %v", err)
+	}
+	if err := views.End(t.Context()); err != nil || len(qemu) != 3 {
+		t.Errorf("end: %v; there are %v", err, qemu)
+	}
+}
+
+// differences are the first byte of each 64 KiB that two disks do not have in common.
+func differences(got, want []byte) (text string) {
+	for at := 0; at < min(len(got), len(want)); at += chunk {
+		if !bytes.Equal(got[at:at+chunk], want[at:at+chunk]) {
+			text += fmt.Sprintf("%d KiB: %d, not %d; ", at>>10, got[at], want[at])
+		}
+	}
+	return text
+}
+
+// scratch is a new directory.
+func (b *bench) scratch() string {
+	b.t.Helper()
+	dir, err := os.MkdirTemp(b.dir, "scratch")
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return dir
+}
+
+// mirror begins that of the disk, which is copied whole first.
+func (b *bench) mirror() {
+	b.t.Helper()
+	b.qemu.IO(b.t, "flush")
+	peer := filepath.Join(b.dir, "peer.raw")
+	if err := os.WriteFile(peer, b.content(b.record), 0o600); err != nil {
+		b.t.Fatal(err)
+	}
+	for _, c := range []struct {
+		command string
+		args    object
+	}{
+		{"blockdev-add", object{"driver": "file", "node-name": "p", "filename": peer}},
+		{"blockdev-mirror", object{"job-id": "m0", "device": "top0", "target": "p", "sync": "none", "copy-mode": "write-blocking"}},
+	} {
+		if err := b.qemu.Execute(b.t.Context(), c.command, c.args, nil); err != nil {
+			b.t.Fatal(err)
+		}
+	}
+}
+
+// TestViewWithoutRoom has the guest overwrite more than the scratch file has room for: the view
+// cannot be read any more, and the guest does not notice.
+func TestViewWithoutRoom(t *testing.T) {
+	// Mounted first: a QEMU with mounts of its own sees none that come later.
+	small := t.TempDir()
+	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=512k", "none", small).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	defer exec.Command("umount", "-l", small).Run()
+	b := newBench(t)
+	for range 32 {
+		b.write()
+	}
+	views, socket := Views{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
+	if err := errors.Join(views.Prepare(t.Context(), disk.Tool{}, small), views.Begin(t.Context(), "x")); err != nil {
+		t.Fatal(err)
+	}
+	for range 32 {
+		b.write()
+	}
+	names, err := views.Show(t.Context(), 0, socket, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", "bs=64k", "if=nbd+unix:///"+names.View+"?socket="+socket, "of="+filepath.Join(b.dir, "seen.raw")).CombinedOutput()
+	if err == nil {
+		t.Errorf("a view that has lost something can be read: %s", out)
+	}
+	if err := errors.Join(views.End(t.Context()), views.Forget(t.Context(), func(string) bool { return true })); err != nil {
+		t.Fatal(err)
+	}
+	b.holds("after a view without room")
+}

@@ -1,0 +1,159 @@
+package vm
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"vmctl/vm/disk"
+)
+
+// Bounds of a guest's drives, and of the bytes of a CD.
+const (
+	MostDrives = 2
+	MostSize   = 64 << 30
+)
+
+const sector = 2048
+
+// Drive is one in a guest's spec.
+type Drive struct {
+	// Image is the file that the CD was copied from; empty: there is none in the drive.
+	Image string `yaml:"image,omitempty" json:"image,omitempty" msgpack:"image,omitempty"`
+	// Copy is the name of the guest's own.
+	Copy string `yaml:"copy,omitempty" json:"copy,omitempty" msgpack:"copy,omitempty"`
+}
+
+var copyForm = regexp.MustCompile(`^cd-[0-9a-f]{16}\.iso$`)
+
+// IsCopy says whether a file's name is that of a copy.
+func IsCopy(name string) bool { return copyForm.MatchString(name) }
+
+// Named gives the drives with a name for each copy.
+func Named(drives []Drive) []Drive {
+	drives = slices.Clone(drives)
+	for i, d := range drives {
+		if d.Image == "" {
+			drives[i].Copy = ""
+		} else if !IsCopy(d.Copy) {
+			of := d.Image
+			if info, err := os.Stat(d.Image); err == nil {
+				of = fmt.Sprint(of, info.Size(), info.ModTime().UnixNano())
+			}
+			drives[i].Copy = fmt.Sprintf("cd-%.8x.iso", sha256.Sum256([]byte(of)))
+		}
+	}
+	return drives
+}
+
+// Empty are as many drives, without their CDs.
+func Empty(drives []Drive) []Drive { return append([]Drive(nil), make([]Drive, len(drives))...) }
+
+// In is the path of the drive's copy in a directory; empty: there is none.
+func (d Drive) In(dir string) string {
+	path := filepath.Join(dir, d.Copy)
+	if _, err := os.Stat(path); err != nil || !IsCopy(d.Copy) {
+		return ""
+	}
+	return path
+}
+
+// CdromCheck says whether a file is a whole CD or DVD, and how many bytes it has.
+func CdromCheck(path string) (size int64, err error) {
+	info, err := os.Stat(path) // to open a pipe would wait for its other end
+	if err != nil {
+		return 0, err
+	}
+	if !info.Mode().IsRegular() || info.Size() > MostSize {
+		return 0, fmt.Errorf("%s is not a file of %d GiB at most", path, MostSize>>30)
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer file.Close()
+	volume := make([]byte, sector)
+	if _, err := file.ReadAt(volume, 16*sector); err != nil && !errors.Is(err, io.EOF) {
+		return 0, err
+	}
+	switch kind := string(volume[:6]); {
+	case kind == "\x01CD001":
+		// Some tools count a few sectors of padding that they do not write.
+		if whole := int64(binary.LittleEndian.Uint32(volume[80:])) * sector; info.Size() < whole-1<<20 {
+			return 0, fmt.Errorf("%s is cut off: it has %d of its %d bytes; fetch it again", path, info.Size(), whole)
+		}
+	case kind[1:] != "CD001" && kind[1:] != "BEA01":
+		return 0, fmt.Errorf("%s is no image of a CD or DVD (ISO 9660 or UDF); if it is packed, unpack it", path)
+	}
+	return info.Size(), nil
+}
+
+// Bring makes the copy in a directory, unless it is there.
+func (d Drive) Bring(ctx context.Context, dir string) error {
+	if d.Image == "" || d.In(dir) != "" {
+		return nil
+	}
+	size, err := CdromCheck(d.Image)
+	if err != nil {
+		return err
+	}
+	if err := Fits(dir, size); err != nil {
+		return err
+	}
+	source, err := os.Open(d.Image)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	target, err := os.CreateTemp(dir, d.Copy+".*")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(target.Name()) // has another name by then, if all went well
+	defer target.Close()
+	const piece = 64 << 20
+	for ; size > 0; size -= piece {
+		if _, err := io.CopyN(target, source, min(size, piece)); err != nil || ctx.Err() != nil {
+			return fmt.Errorf("copy %s: %w", d.Image, errors.Join(err, ctx.Err()))
+		}
+	}
+	if err := target.Sync(); err != nil {
+		return err
+	}
+	return os.Rename(target.Name(), filepath.Join(dir, d.Copy))
+}
+
+// Fits makes the directory, and refuses a copy that would take the last room of guests' disks there.
+func Fits(dir string, size int64) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	free, total, err := disk.Space(dir)
+	if err == nil && free-size < min(total/50, 2<<30) {
+		err = fmt.Errorf("a copy of the CD takes %d MiB, and %d MiB are free at %s", size>>20, free>>20, dir)
+	}
+	return err
+}
+
+// CdromSweep removes the copies in a directory, whole or not, that are for none of the drives.
+func CdromSweep(dir string, drives []Drive) error {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	for _, e := range entries {
+		name, _, _ := strings.Cut(e.Name(), ".")
+		if name += ".iso"; IsCopy(name) && !slices.ContainsFunc(drives, func(d Drive) bool { return d.Copy == name }) {
+			err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}

@@ -1,0 +1,152 @@
+package cloudinit
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+	"golang.org/x/crypto/ssh"
+)
+
+// DHCP is the word for a card that asks for its address.
+const DHCP = "dhcp"
+
+// MostText is how many bytes the user's own text, and all keys together, may have. Both nodes
+// tell each other the specs of all guests in one message.
+const MostText = 16 << 10
+
+var userForm = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
+
+// Check lists what is wrong, for a guest with so many network cards.
+func (c *CloudInit) Check(cards int) (problems []string) {
+	if c == nil {
+		return nil
+	}
+	add := func(format string, args ...any) {
+		problems = append(problems, "cloud_init "+fmt.Sprintf(format, args...))
+	}
+	if c.User != "" && !userForm.MatchString(c.User) {
+		add("user %q: use 1 to 32 of a-z, 0-9, '_' and '-', and begin with a letter", c.User)
+	}
+	if c.User == "" && (len(c.SSHKeys) > 0 || c.Password != "") {
+		add("user is missing: who is to log in by that key or password?")
+	}
+	if c.User != "" && len(c.SSHKeys) == 0 && c.Password == "" && c.UserData == "" {
+		add("user %s cannot log in: give a key or a password", c.User)
+	}
+	size := 0
+	for _, key := range c.SSHKeys {
+		size += len(key)
+		if err := CheckKey(key); err != nil {
+			add("ssh_keys: %v", err)
+		}
+	}
+	if size > MostText {
+		add("ssh_keys have %d bytes together, %d are the most", size, MostText)
+	}
+	if c.Password != "" && (!isHash(c.Password) || len(c.Password) > 512 || strings.ContainsFunc(c.Password, unicode.IsControl)) {
+		add("password is not one")
+	}
+	if c.Revision < 0 {
+		add("revision %d: leave it out", c.Revision)
+	}
+	if err := checkUserData(c.UserData); err != nil {
+		add("user_data: %v", err)
+	}
+	problems = append(problems, c.checkNetwork(cards)...)
+	return problems
+}
+
+func (c *CloudInit) checkNetwork(cards int) (problems []string) {
+	add := func(format string, args ...any) {
+		problems = append(problems, "cloud_init "+fmt.Sprintf(format, args...))
+	}
+	if len(c.IP) > cards {
+		add("ip: %d cards are given addresses, and the guest has %d; addresses of one card are separated by a comma", len(c.IP), cards)
+	}
+	var nets []netip.Prefix
+	for i := range c.IP {
+		for _, text := range c.addresses(i) {
+			if text == DHCP {
+				continue
+			}
+			net, err := netip.ParsePrefix(text)
+			switch {
+			case err != nil:
+				add("ip %q: write the address with the length of its network, such as 10.0.0.5/24, or dhcp", text)
+			case net.Addr().IsMulticast() || net.Addr().IsUnspecified() || net.Addr().IsLoopback() || net.Addr().Is4() && net.Bits() < 31 && net.Masked().Addr() == net.Addr():
+				add("ip %q cannot be the address of a guest", text)
+			default:
+				nets = append(nets, net)
+			}
+		}
+	}
+	if c.Gateway != "" {
+		for _, text := range strings.Split(c.Gateway, ",") {
+			gateway, err := netip.ParseAddr(text)
+			switch {
+			case err != nil:
+				add("gateway %q is not an address such as 10.0.0.1", text)
+			case len(nets) == 0:
+				add("gateway %s: give the guest an address with ip, too", text)
+			case !slices.ContainsFunc(nets, reaching(gateway)):
+				add("gateway %s cannot be reached from %s", text, strings.Join(c.IP, " and "))
+			}
+		}
+	}
+	for _, text := range c.DNS {
+		if _, err := netip.ParseAddr(text); err != nil {
+			add("dns %q is not an address such as 10.0.0.1", text)
+		} else if len(nets) == 0 {
+			add("dns %s: give the guest an address with ip, too", text)
+		}
+	}
+	return problems
+}
+
+// CheckKey says what is wrong with a public SSH key. It may have options before it.
+func CheckKey(key string) error {
+	if !utf8.ValidString(key) || strings.ContainsFunc(key, unicode.IsControl) {
+		return fmt.Errorf("%.40q: a key is text on one line", key)
+	}
+	if _, _, _, _, err := ssh.ParseAuthorizedKey([]byte(key)); err == nil {
+		return nil
+	}
+	return fmt.Errorf("%.40q is not a public key such as `ssh-ed25519 AAAA... anna@desk`, or is cut off", key)
+}
+
+// beginnings are those by which cloud-init knows what it was given.
+var beginnings = []string{"#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:", "Content-Type:", "MIME-Version:", "From "}
+
+func checkUserData(text string) error {
+	if text == "" {
+		return nil
+	}
+	if len(text) > MostText {
+		return fmt.Errorf("it has %d bytes, %d are the most: have the guest fetch the rest, by `#include` and a URL", len(text), MostText)
+	}
+	if !utf8.ValidString(text) || strings.ContainsRune(text, 0) {
+		return errors.New("it is not text in UTF-8")
+	}
+	if !slices.ContainsFunc(beginnings, func(begin string) bool { return strings.HasPrefix(text, begin) }) {
+		return fmt.Errorf("it begins with %.20q, and cloud-init would not know what it is: begin with #cloud-config, or #! for a script", text)
+	}
+	first, _, _ := strings.Cut(text, "\n")
+	if strings.TrimSpace(first) != "#cloud-config" {
+		return nil
+	}
+	var config yaml.Node
+	if err := yaml.Unmarshal([]byte(text), &config); err != nil {
+		return errors.New(strings.TrimPrefix(err.Error(), "yaml: "))
+	}
+	if len(config.Content) > 0 && config.Content[0].Kind != yaml.MappingNode {
+		return errors.New("behind #cloud-config a mapping is expected, such as `packages: [nginx]`")
+	}
+	return nil
+}

@@ -1,0 +1,91 @@
+package cloudinit
+
+import (
+	"bytes"
+	"crypto/rand"
+	"crypto/sha512"
+	"regexp"
+	"strings"
+)
+
+// hashForm is how /etc/shadow has passwords.
+var hashForm = regexp.MustCompile(`^\$[0-9a-z]+\$[^:\s]+$`)
+
+func isHash(password string) bool { return hashForm.MatchString(password) }
+
+const digits = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+
+func newSalt() string {
+	salt := make([]byte, 16)
+	_, _ = rand.Read(salt)
+	for i, b := range salt {
+		salt[i] = digits[b&63]
+	}
+	return string(salt)
+}
+
+// rounds is what every Linux does for "$6$" if it is not told.
+const rounds = 5000
+
+// Hash is a password as /etc/shadow has it, by SHA-512 ("$6$" of crypt(3)), which every Linux
+// knows.
+func Hash(password, salt string) string {
+	key, seasoning := []byte(password), []byte(salt)
+	sum := func(parts ...[]byte) []byte {
+		h := sha512.Sum512(bytes.Join(parts, nil))
+		return h[:]
+	}
+	stretch := func(from []byte, size int) []byte { return bytes.Repeat(from, size/len(from)+1)[:size] }
+	other := sum(key, seasoning, key)
+	first := bytes.Join([][]byte{key, seasoning, stretch(other, len(key))}, nil)
+	for n := len(key); n > 0; n >>= 1 {
+		if n&1 != 0 {
+			first = append(first, other...)
+		} else {
+			first = append(first, key...)
+		}
+	}
+	now := sum(first)
+	p := stretch(sum(bytes.Repeat(key, len(key))), len(key))
+	s := stretch(sum(bytes.Repeat(seasoning, 16+int(now[0]))), len(seasoning))
+	for i := range rounds {
+		var parts [][]byte
+		odd := i%2 == 1
+		if odd {
+			parts = append(parts, p)
+		} else {
+			parts = append(parts, now)
+		}
+		if i%3 != 0 {
+			parts = append(parts, s)
+		}
+		if i%7 != 0 {
+			parts = append(parts, p)
+		}
+		if odd {
+			parts = append(parts, now)
+		} else {
+			parts = append(parts, p)
+		}
+		now = sum(parts...)
+	}
+	return "$6$" + salt + "$" + encode(now)
+}
+
+// encode writes a sum in crypt's own order and digits.
+func encode(sum []byte) string {
+	var out strings.Builder
+	write := func(bits uint32, n int) {
+		for range n {
+			out.WriteByte(digits[bits&63])
+			bits >>= 6
+		}
+	}
+	a, b, c := 0, 21, 42
+	for range 21 {
+		write(uint32(sum[a])<<16|uint32(sum[b])<<8|uint32(sum[c]), 4)
+		a, b, c = b+1, c+1, a+1
+	}
+	write(uint32(sum[63]), 2)
+	return out.String()
+}

@@ -1,0 +1,226 @@
+package cloudinit
+
+import (
+	"bytes"
+	"encoding/binary"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+)
+
+const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ7xLRPOTmRjgYDEtAQ0+7hGB1cb1hNGe+6IJcEKVUA6"
+
+var owner = Guest{UUID: "c0ffee00-0000-4000-8000-000000000001", Name: "web", MACs: []string{"52:54:00:00:00:01", "52:54:00:00:00:02"}}
+
+// TestHash compares with what `openssl passwd -6` makes.
+func TestHash(t *testing.T) {
+	for _, test := range [][3]string{
+		{"Hello world!", "saltstring", "$6$saltstring$svn8UoSVapNtMuq1ukKS4tPQd8iKwSMHWjl/O817G3uBnIFNjnQJuesI68u4OTLiBFdcbYEdFCoEOfaS35inz1"},
+		{"a much longer password with more than sixty-four characters, just to be sure of it äöü", "abcdefghijklmnop",
+			"$6$abcdefghijklmnop$IlJ/GyCNKD76BKUca8s1kdXXWgCHkvKrjeD9NIiGyM7QgAsHHwzxSMVK.gO9J1XZgEvNY60ua.cGlXAp88XPe/"},
+	} {
+		if got := Hash(test[0], test[1]); got != test[2] {
+			t.Errorf("%q: %s", test[0], got)
+		}
+	}
+}
+
+func TestDefaults(t *testing.T) {
+	typed := &CloudInit{User: "anna", Password: "$ecret: #1", SSHKeys: []string{" " + key + "\n"}}
+	kept := typed.Defaults()
+	if !isHash(kept.Password) || kept.SSHKeys[0] != key || typed.SSHKeys[0] == key || !reflect.DeepEqual(kept.Defaults(), kept) {
+		t.Errorf("kept is %+v of %+v", kept, typed)
+	}
+	if parts := strings.Split(kept.Password, "$"); Hash(typed.Password, parts[2]) != kept.Password {
+		t.Errorf("%s is not the password", kept.Password)
+	}
+}
+
+// TestAfter: cloud-init hears of a change, and only of one.
+func TestAfter(t *testing.T) {
+	first := &CloudInit{User: "anna", SSHKeys: []string{key}}
+	if same := first.Clone().After(first); same.Revision != 0 {
+		t.Errorf("nothing has changed, and the revision is %d", same.Revision)
+	}
+	second := &CloudInit{User: "anna", SSHKeys: []string{key, key}}
+	if second = second.After(first); second.Revision != 1 || first.Clone().After(second).Revision != 2 {
+		t.Errorf("the revision is %d", second.Revision)
+	}
+	for _, c := range []*CloudInit{first, second} {
+		files := c.files(owner)
+		if again := strings.Contains(files[0].text, owner.UUID+"-1"); again != (c == second) {
+			t.Errorf("revision %d: %s", c.Revision, files[0].text)
+		}
+		if keeps := strings.Contains(files[1].text, "ssh_deletekeys: false"); keeps != (c == second) {
+			t.Errorf("revision %d: %s", c.Revision, files[1].text)
+		}
+	}
+}
+
+// TestForAnother: a clone keeps who may log in, and takes nobody's address or keys.
+func TestForAnother(t *testing.T) {
+	first := &CloudInit{User: "anna", SSHKeys: []string{key}, IP: []string{"10.0.0.5/24"}, Gateway: "10.0.0.1", DNS: []string{"10.0.0.1"}, Revision: 2}
+	if got := first.ForAnother(); !reflect.DeepEqual(got, &CloudInit{User: "anna", SSHKeys: []string{key}}) || first.Revision != 2 {
+		t.Errorf("another guest is told %+v", got)
+	}
+	if got := (*CloudInit)(nil).ForAnother(); got != nil {
+		t.Errorf("a guest without a seed has a clone with %+v", got)
+	}
+}
+
+// read is what a file of a seed says.
+func read(t *testing.T, c *CloudInit, name string) (value map[string]any) {
+	t.Helper()
+	for _, f := range c.files(owner) {
+		if f.name == name {
+			if err := yaml.Unmarshal([]byte(f.text), &value); err != nil {
+				t.Fatalf("%s: %v\n%s", name, err, f.text)
+			}
+		}
+	}
+	return value
+}
+
+func TestFiles(t *testing.T) {
+	c := &CloudInit{
+		User: "anna", SSHKeys: []string{key + ` "anna": {desk} # ä`}, Password: "$6$a$b",
+		IP: []string{"10.0.0.5/24,fd00::5/64", DHCP}, Gateway: "10.0.0.1,fe80::1", DNS: []string{"10.0.0.2"},
+	}
+	if problems := c.Check(2); problems != nil {
+		t.Fatal(problems)
+	}
+	if got, want := read(t, c, "user-data"), (map[string]any{
+		"ssh_pwauth": true, "manage_etc_hosts": "localhost",
+		"user": map[string]any{"name": "anna", "ssh_authorized_keys": []any{c.SSHKeys[0]}, "lock_passwd": false, "hashed_passwd": "$6$a$b"},
+	}); !reflect.DeepEqual(got, want) {
+		t.Errorf("user data %v", got)
+	}
+	dns := []any{"10.0.0.2"}
+	if got, want := read(t, c, "network-config"), (map[string]any{"version": 1, "config": []any{
+		map[string]any{"type": "physical", "name": "eth0", "mac_address": owner.MACs[0], "subnets": []any{
+			map[string]any{"type": "static", "address": "10.0.0.5/24", "gateway": "10.0.0.1", "dns_nameservers": dns},
+			map[string]any{"type": "static6", "address": "fd00::5/64", "gateway": "fe80::1", "dns_nameservers": dns},
+		}},
+		map[string]any{"type": "physical", "name": "eth1", "mac_address": owner.MACs[1], "subnets": []any{map[string]any{"type": "dhcp"}}},
+	}}); !reflect.DeepEqual(got, want) {
+		t.Errorf("network %v\nwant    %v", got, want)
+	}
+	if got := c.Addresses(); !reflect.DeepEqual(got, []string{"10.0.0.5", "fd00::5"}) {
+		t.Errorf("addresses %v", got)
+	}
+	c.UserData, c.IP = "#!/bin/sh\ntrue\n", nil
+	if read(t, c, "vendor-data")["user"] == nil || read(t, c, "network-config") != nil {
+		t.Error("the user's own text takes the place of all the rest")
+	}
+}
+
+// FuzzQuoted: any text is the same text to who reads the YAML, and stays on its line.
+func FuzzQuoted(f *testing.F) {
+	for _, text := range []string{"", "yes", "010", "1:20", "a: b # c", "\x7f\u0085\u2028\ufeff\U0001F600", "\"\\\n\t\r\x00", "- x", "{}", "ключ"} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		if !utf8.ValidString(text) {
+			return
+		}
+		written := quoted(text)
+		var got struct{ A, B any }
+		if err := yaml.Unmarshal([]byte("a: "+written+"\nb: "+written+"\n"), &got); err != nil || got.A != text || got.B != text || strings.ContainsAny(written, "\r\n") {
+			t.Errorf("%q is written as %s and read as %q, %v", text, written, got.A, err)
+		}
+	})
+}
+
+func TestCheck(t *testing.T) {
+	for want, c := range map[string]*CloudInit{
+		`user "Anna"`:                   {User: "Anna", Password: "$6$a$b"},
+		"user is missing":               {SSHKeys: []string{key}},
+		"cannot log in":                 {User: "anna"},
+		"or is cut off":                 {User: "anna", SSHKeys: []string{key[:60]}},
+		"is not a public key":           {User: "anna", SSHKeys: []string{"ssh-ed25519 AAAA"}},
+		"a key is text on one line":     {User: "anna", SSHKeys: []string{key + "\nruncmd: [reboot]"}},
+		"bytes together":                {User: "anna", SSHKeys: []string{key + " " + strings.Repeat("x", MostText)}},
+		"begin with #cloud-config":      {UserData: "packages: [nginx]"},
+		"line 2":                        {UserData: "#cloud-config\na: [\n"},
+		"a mapping is expected":         {UserData: "#cloud-config\n- a\n"},
+		"are the most":                  {UserData: "#!" + strings.Repeat("x", MostText)},
+		"is not text":                   {UserData: "#!\xff"},
+		"such as 10.0.0.5/24, or dhcp":  {IP: []string{"10.0.0.5"}},
+		"cannot be the address":         {IP: []string{"10.0.0.0/24"}},
+		"3 cards are given addresses":   {IP: []string{DHCP, DHCP, DHCP}},
+		"cannot be reached from":        {IP: []string{"10.0.0.5/24"}, Gateway: "10.0.1.1"},
+		"gateway 10.0.0.1: give":        {Gateway: "10.0.0.1"},
+		`gateway "router" is not`:       {IP: []string{"10.0.0.5/24"}, Gateway: "router"},
+		"dns 10.0.0.1: give the guest":  {DNS: []string{"10.0.0.1"}},
+		"cannot be reached from 10.0.0": {IP: []string{"10.0.0.5/24"}, Gateway: "10.0.0.5"},
+	} {
+		if problems := c.Check(2); len(problems) != 1 || !strings.Contains(problems[0], want) {
+			t.Errorf("%+v: %q, want %q", c, problems, want)
+		}
+	}
+	for _, good := range []*CloudInit{
+		nil, {}, {User: "root", SSHKeys: []string{`from="10.0.0.0/8",no-pty ` + key + " comment"}}, {User: "anna", UserData: "#cloud-config\n"},
+		{IP: []string{"10.0.0.5/32"}, Gateway: "192.0.2.1"}, {IP: []string{"10.0.0.4/31"}, Gateway: "10.0.0.5"}, {IP: []string{"", "fd00::5/64"}, Gateway: "fe80::1"}, {UserData: "## template: jinja\n#cloud-config\n{% x %}"},
+	} {
+		if problems := good.Check(2); problems != nil {
+			t.Errorf("%+v: %q", good, problems)
+		}
+	}
+}
+
+// TestImage reads the files as Linux does, by each of the two trees.
+func TestImage(t *testing.T) {
+	c := &CloudInit{User: "anna", Password: "$6$a$b", IP: []string{"10.0.0.5/24"}, UserData: "#!/bin/sh\n" + strings.Repeat("true\n", 3000)}
+	image, err := c.Image(owner)
+	if err != nil || len(image) != Size {
+		t.Fatal(len(image), err)
+	}
+	for at, plain := range map[int]func(string) string{
+		atPlain: func(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".;1")) },
+		atJoliet: func(name string) string {
+			var units []uint16
+			for i := 0; i < len(name); i += 2 {
+				units = append(units, binary.BigEndian.Uint16([]byte(name[i:])))
+			}
+			return strings.TrimSuffix(string(utf16.Decode(units)), ";1")
+		},
+	} {
+		root := image[at*sector+156:]
+		dir := image[binary.LittleEndian.Uint32(root[2:])*sector:][:binary.BigEndian.Uint32(root[14:])]
+		found := map[string]string{}
+		for dir[0] != 0 {
+			r := dir[:dir[0]]
+			if name := string(r[33 : 33+r[32]]); len(name) > 1 {
+				from := binary.LittleEndian.Uint32(r[2:]) * sector
+				found[plain(name)] = string(image[from : from+binary.LittleEndian.Uint32(r[10:])])
+			}
+			dir = dir[dir[0]:]
+		}
+		want := map[string]string{}
+		for _, f := range c.files(owner) {
+			want[f.name] = f.text
+		}
+		if len(want) != 4 || !reflect.DeepEqual(found, want) {
+			t.Errorf("the tree at %d has %q", at, found)
+		}
+	}
+	path := filepath.Join(t.TempDir(), "seed.iso")
+	if err := os.WriteFile(path, image, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.Command("blkid", "-p", "-o", "export", path).CombinedOutput()
+	if err != nil || !bytes.Contains(out, []byte("\nLABEL=cidata\n")) || !bytes.Contains(out, []byte("TYPE=iso9660\n")) {
+		t.Errorf("blkid: %v: %s", err, out)
+	}
+	c.UserData = strings.Repeat("x", Size)
+	if _, err := c.Image(owner); err == nil {
+		t.Error("more than there is room for")
+	}
+}

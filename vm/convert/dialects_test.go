@@ -1,0 +1,184 @@
+package convert
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func mustParse(t *testing.T, name, text string) Guest {
+	t.Helper()
+	g, err := Parse(name, []byte(text))
+	if err != nil {
+		t.Fatalf("%s: %v", name, err)
+	}
+	return g
+}
+
+func TestNestedVApp(t *testing.T) {
+	system := func(id string) string {
+		return fmt.Sprintf(`<VirtualSystem id="%[1]s"><VirtualHardwareSection><Item><ResourceType>17</ResourceType><HostResource>ovf:/file/%[1]s</HostResource></Item></VirtualHardwareSection></VirtualSystem>`, id)
+	}
+	vApp := func(content string) string {
+		return "<VirtualSystemCollection>" + content + "</VirtualSystemCollection>"
+	}
+	ovf := func(content string) []byte {
+		return []byte(`<Envelope><References><File id="web" href="web.vmdk"/><File id="db" href="db.vmdk"/></References>` + content + "</Envelope>")
+	}
+	both := ovf(vApp(system("web") + vApp(vApp(system("db")))))
+	for _, which := range []string{"", "mail"} {
+		if _, err := ParseGuest("a.ovf", both, which); !errors.Is(err, ErrWhich) || !strings.Contains(err.Error(), `"web", "db"`) {
+			t.Errorf("guest %q: %v", which, err)
+		}
+	}
+	if g, err := ParseGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.Left, []string{`the other guests of the vApp ("web")`}) {
+		t.Errorf("db: %+v, %v", g, err)
+	}
+	if g, err := Parse("a.ovf", ovf(vApp(vApp(system("db"))))); err != nil || g.Name != "db" {
+		t.Errorf("one nested guest: %+v, %v", g, err)
+	}
+	if g, err := ParseGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.Left) != 1 {
+		t.Errorf("guests of one name: %+v, %v", g, err)
+	}
+}
+
+func TestCodePages(t *testing.T) {
+	for _, test := range []struct{ codePage, written, want string }{
+		{"windows-1252", "B\xfcro \x80", "Büro €"},
+		{"windows-1252", "B|FCro", "Büro"},
+		{"windows-1252", "Büro", "Büro"}, // saved again by an editor
+		{"windows-1251", "\xf1\xea\xeb\xe0\xe4", "склад"},
+		{"Shift_JIS", "\x95\x5c\x83\x7cAB", "表ポAB"}, // second bytes that are \ and |
+		{"GBK", "\xd2\xbb", "一"},                    // also valid as UTF-8
+		{"windows-949-2000", "\xc7\xd1", "한"},
+		{"", "B\xfcro", "Büro"},
+		{"unheard-of", "plain", "plain"},
+	} {
+		g := mustParse(t, "a.vmx", fmt.Sprintf(".encoding = \"%s\"\r\nconfig.version = \"8\"\r\nscsi0:0.fileName = \"%s\"\r\n", test.codePage, test.written))
+		if got := g.Disks[0].File; got != test.want {
+			t.Errorf("%s: %q, want %q", test.codePage, got, test.want)
+		}
+	}
+	if _, err := Parse("a.vmx", []byte(".encoding = \"unheard-of\"\nconfig.version = \"\xfc\"\n")); err == nil || !strings.Contains(err.Error(), "unheard-of") {
+		t.Errorf("an unknown code page: %v", err)
+	}
+	if g := mustParse(t, "a.xml", "<?xml version='1.0' encoding='windows-1252'?><domain><name>\x80</name></domain>"); g.Name != "€" {
+		t.Errorf("XML: %q", g.Name)
+	}
+}
+
+func TestWindowsUnderLibvirt(t *testing.T) {
+	const debian = `<metadata><libosinfo><os id="http://debian.org/debian/12"/></libosinfo></metadata>`
+	for elements, want := range map[string]bool{
+		`<features><hyperv/></features>`:                                        true,
+		`<clock offset="utc"><timer name="hypervclock" present="yes"/></clock>`: true,
+		`<clock offset="localtime"/>`:                                           true,
+		`<clock offset="variable" basis="localtime"/>`:                          true,
+		`<clock offset="utc"><timer name="hypervclock" present="no"/></clock>`:  false,
+		debian + `<features><hyperv/></features>`:                               false,
+	} {
+		if g := mustParse(t, "a.xml", "<domain>"+elements+"</domain>"); g.Windows() != want || (len(g.Notes) == 1) != want {
+			t.Errorf("%s: Windows is %v, notes %q", elements, g.Windows(), g.Notes)
+		}
+	}
+	if g := mustParse(t, "a.xml", "<domain>"+debian+`<clock offset="localtime"/></domain>`); len(g.Notes) != 1 || !strings.Contains(g.Notes[0], "UTC") {
+		t.Errorf("Linux in local time: notes %q", g.Notes)
+	}
+}
+
+// TestDiskOrder wants the disks as a, b, c; a star marks the boot disk.
+func TestDiskOrder(t *testing.T) {
+	libvirt := func(disks ...string) string {
+		return "<domain><devices><disk>" + strings.Join(disks, "</disk><disk>") + "</disk></devices></domain>"
+	}
+	item := func(id, kind int, rest string) string {
+		return fmt.Sprintf("<Item><InstanceID>%d</InstanceID><ResourceType>%d</ResourceType>%s</Item>", id, kind, rest)
+	}
+	onController := func(id, parent int, file string) string {
+		return item(id, 17, fmt.Sprintf("<Parent>%d</Parent><HostResource>/file/%s</HostResource>", parent, file))
+	}
+	for _, test := range []struct{ name, text, want string }{
+		{"a.conf", "boot: order=virtio0\nscsi1: c\nvirtio10: b\nvirtio0: a\n", "a*bc"},
+		{"a.conf", "boot: order=scsi0\nscsi0: b\nvirtio1: a\nscsi2: c\n", "ab*c"},
+		{"a.conf", "boot: order=sata0\nide0: c\nsata0: a\nsata1: b\n", "a*bc"},
+		{"a.vmx", "config.version=8\nide0:0.fileName=\"c\"\nscsi1:0.fileName=\"b\"\nscsi0:0.fileName=\"a\"\n", "a*bc"},
+		{"a.xml", libvirt(`<source file="c"/><target dev="vdaa"/>`, `<source file="b"/><target dev="vdb"/>`, `<source file="a"/><target dev="vda"/>`), "a*bc"},
+		{"a.xml", libvirt(`<source file="b"/><target dev="sda" bus="scsi"/>`, `<source file="a"/><target dev="vda" bus="virtio"/>`), "ab*"},
+		{"a.xml", libvirt(`<source file="b"/><target dev="vda"/><address slot="0x0a"/><boot order="1"/>`, `<source file="a"/><target dev="vdb"/><address slot="0x07"/>`), "ab*"},
+		{"a.ovf", `<Envelope><References><File id="a" href="a"/><File id="b" href="b"/><File id="c" href="c"/></References><VirtualSystem><VirtualHardwareSection>` +
+			item(1, 5, "") + item(2, 6, "<Address>1</Address>") + item(3, 6, "<Address>0</Address>") + onController(4, 1, "c") + onController(5, 2, "b") + onController(6, 3, "a") +
+			`</VirtualHardwareSection><BootOrderSection type="disk" instanceId="6"/></VirtualSystem></Envelope>`, "a*bc"},
+	} {
+		g, got := mustParse(t, test.name, test.text), ""
+		for i, d := range g.Disks {
+			if got += d.File; i == g.Boot {
+				got += "*"
+			}
+		}
+		if got != test.want {
+			t.Errorf("%s: %s, want %s", test.text, got, test.want)
+		}
+	}
+}
+
+func TestVirtualBoxSnapshots(t *testing.T) {
+	hardware := func(memory int, disk string) string {
+		return fmt.Sprintf(`<Hardware><Memory RAMSize="%d"/><StorageControllers><StorageController type="AHCI"><AttachedDevice type="HardDisk"><Image uuid="%s"/></AttachedDevice></StorageController></StorageControllers></Hardware>`, memory, disk)
+	}
+	g := mustParse(t, "a.vbox", `<VirtualBox><Machine stateFile="a.sav"><MediaRegistry><HardDisks><HardDisk uuid="0" location="base"><HardDisk uuid="1" location="first">
+		<HardDisk uuid="2" location="branch"/><HardDisk uuid="3" location="current"/></HardDisk></HardDisk></HardDisks></MediaRegistry>
+		<Snapshot>`+hardware(64, "0")+`</Snapshot>`+hardware(128, "3")+`</Machine></VirtualBox>`)
+	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].Files(), []string{"current", "first", "base"}) || g.Memory != 128<<20 || !slices.Equal(g.Left, []string{leftSnapshots, leftMemory}) {
+		t.Errorf("got %+v", g)
+	}
+}
+
+// TestParseIsLinear repeats an element of each format, and compares what is allocated for n and 8 n.
+func TestParseIsLinear(t *testing.T) {
+	for _, test := range []struct{ name, begin, each, end string }{
+		{"a.vmx", "config.version=8\n", "scsi0:%d.fileName=\"a\"\n", ""},
+		{"a.conf", "cores: 1\n", "unused%d: a\n", ""},
+		{"a.xml", "", "<?xml version='1.0' encoding='latin1'?><!--\xfc%d-->", "<domain/>"},
+		{"a.xml", "<domain><devices>", "<interface><mac address='%d'/></interface>", "</devices></domain>"},
+		{"a.ovf", "<Envelope>", "<VirtualSystemCollection><VirtualSystem id='%d'/></VirtualSystemCollection>", "</Envelope>"},
+		{"a.vbox", "<VirtualBox><Machine><MediaRegistry><HardDisks>", "<HardDisk uuid='%d'/>", "</HardDisks></MediaRegistry></Machine></VirtualBox>"},
+	} {
+		allocated := func(n int) uint64 {
+			text := []byte(test.begin)
+			for i := range n {
+				text = fmt.Appendf(text, test.each, i)
+			}
+			text = append(text, test.end...)
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			_, _ = Parse(test.name, text) // a refusal counts too
+			runtime.ReadMemStats(&after)
+			return after.TotalAlloc - before.TotalAlloc
+		}
+		if small, large := allocated(500), allocated(4000); large > 24*small {
+			t.Errorf("%s: %d bytes for 500, %d for 4,000", test.each, small, large)
+		}
+	}
+}
+
+func FuzzParse(f *testing.F) {
+	paths, _ := filepath.Glob("testdata/*.*")
+	for _, path := range paths {
+		data, err := os.ReadFile(path)
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(filepath.Ext(path), data)
+	}
+	f.Fuzz(func(t *testing.T, name string, data []byte) {
+		g, err := Parse(name, data)
+		if err != nil && !errors.Is(err, ErrBad) || err == nil && len(g.Disks) > 0 && g.Boot >= len(g.Disks) {
+			t.Errorf("got %+v, %v", g, err)
+		}
+	})
+}

@@ -1,0 +1,247 @@
+package convert
+
+import (
+	"archive/tar"
+	"archive/zip"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"strings"
+	"unicode/utf8"
+
+	"golang.org/x/text/encoding/charmap"
+)
+
+// isTar says whether a file begins as a tar does: with a header whose sum is right.
+func isTar(start []byte) bool {
+	if len(start) < 512 {
+		return false
+	}
+	_, err := tar.NewReader(bytes.NewReader(start)).Next()
+	return err == nil || bytes.HasPrefix(start[257:], []byte("ustar"))
+}
+
+// memberName is the key of Set.members for a name in an archive or a description.
+func memberName(name string) string { return path.Clean(strings.ReplaceAll(name, `\`, "/")) }
+
+// zipName decodes a name that Windows has written in its OEM code page.
+func zipName(f *zip.File) string {
+	if utf8.ValidString(f.Name) {
+		return f.Name
+	}
+	name, _ := charmap.CodePage850.NewDecoder().String(f.Name) // every byte has a character
+	return name
+}
+
+// add takes a member, whose name must stay inside.
+func (s *Set) add(name string, m member) error {
+	clean := memberName(name)
+	if path.IsAbs(clean) || outside(clean) {
+		return fmt.Errorf("%w: the archive has a file %.100q", ErrOutside, name)
+	}
+	if len(s.members) >= mostMembers {
+		return fmt.Errorf("%w: the archive has more than %d files", FilesErrBad, mostMembers)
+	}
+	s.members[clean] = m
+	return nil
+}
+
+// readTar finds where in a tar its files are.
+func (s *Set) readTar(file *os.File, name string, size int64) error {
+	for r := tar.NewReader(file); ; {
+		header, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return cut(err)
+		}
+		at, err := file.Seek(0, io.SeekCurrent)
+		if err != nil {
+			return err
+		}
+		if header.Size > size-at {
+			return fmt.Errorf("%w: it is cut off: %d bytes are missing at least; copy or download it again", FilesErrBad, header.Size-(size-at))
+		}
+		if header.Typeflag == tar.TypeDir {
+			continue
+		}
+		m := member{path: name, offset: at, size: header.Size, link: header.Typeflag != tar.TypeReg}
+		if isSparse(header) {
+			return fmt.Errorf("%w: the archive was made with tar --sparse: make it without", FilesErrBad)
+		}
+		if err := s.add(header.Name, m); err != nil {
+			return err
+		}
+	}
+}
+
+func isSparse(h *tar.Header) bool {
+	for key := range h.PAXRecords {
+		if strings.HasPrefix(key, "GNU.sparse.") {
+			return true
+		}
+	}
+	return h.Typeflag == tar.TypeGNUSparse
+}
+
+func cut(err error) error {
+	return fmt.Errorf("%w: it is damaged or cut off (%w); copy or download it again", FilesErrBad, err)
+}
+
+// readZip finds where in a zip its files are. Those that are only stored are read there.
+func (s *Set) readZip(file *os.File, name string, size int64) error {
+	if err := checkDirectory(file, size); err != nil {
+		return err
+	}
+	r, err := zip.NewReader(file, size)
+	if err != nil && !errors.Is(err, zip.ErrInsecurePath) {
+		return cut(err)
+	}
+	s.archive = "zip"
+	kept := 0
+	for _, f := range r.File {
+		if f.FileInfo().IsDir() {
+			continue
+		}
+		m := member{size: int64(f.UncompressedSize64), link: !f.Mode().IsRegular(), squeezed: true}
+		if f.Method == zip.Store && f.Flags&1 == 0 {
+			at, err := f.DataOffset()
+			if err != nil || m.size > size-at || m.size != int64(f.CompressedSize64) {
+				return cut(errors.Join(err, io.ErrUnexpectedEOF))
+			}
+			m.path, m.offset, m.squeezed = name, at, false
+		} else if small(f.Name) {
+			if m.text, err = readSmall(f); err != nil {
+				return err
+			}
+			if kept += len(m.text); kept > mostSmall {
+				return fmt.Errorf("%w: the archive has too much text", FilesErrBad)
+			}
+		}
+		if err := s.add(zipName(f), m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func readSmall(f *zip.File) ([]byte, error) {
+	r, err := f.Open()
+	if err != nil {
+		return nil, cut(err)
+	}
+	defer r.Close()
+	return bounded(r, f.Name)
+}
+
+// bounded reads a text.
+func bounded(r io.Reader, name string) ([]byte, error) {
+	text, err := io.ReadAll(io.LimitReader(r, MostText+1))
+	if err != nil {
+		return nil, cut(err)
+	}
+	if len(text) > MostText {
+		return nil, fmt.Errorf("%w: %.100q has more than %d MiB, and is text", FilesErrBad, name, MostText>>20)
+	}
+	return text, nil
+}
+
+// checkDirectory bounds that of a zip, of which each entry takes memory.
+func checkDirectory(file *os.File, size int64) error {
+	const most = 4 << 20
+	tail := make([]byte, min(size, 66<<10))
+	if _, err := file.ReadAt(tail, size-int64(len(tail))); err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	at := bytes.LastIndex(tail, []byte("PK\x05\x06"))
+	if at < 0 || at+22 > len(tail) {
+		return cut(io.ErrUnexpectedEOF)
+	}
+	length := uint64(binary.LittleEndian.Uint32(tail[at+12:]))
+	if before := bytes.LastIndex(tail[:at], []byte("PK\x06\x06")); length == 1<<32-1 && before >= 0 && before+56 <= len(tail) {
+		length = binary.LittleEndian.Uint64(tail[before+40:]) // of a large one
+	}
+	if length > most {
+		return fmt.Errorf("%w: the archive has too many files", FilesErrBad)
+	}
+	return nil
+}
+
+// small says whether a member is one that is read for people or checksums.
+func small(name string) bool {
+	kind := strings.ToLower(path.Ext(name))
+	for _, one := range kinds {
+		if kind == one {
+			return true
+		}
+	}
+	return kind == ".mf"
+}
+
+// stream goes through a packed tar. each says whether it has seen enough. tarred: it is a tar.
+func (s *Set) stream(ctx context.Context, each func(h *tar.Header, r io.Reader) (enough bool, err error)) (tarred bool, err error) {
+	file, err := os.Open(s.Path)
+	if err != nil {
+		return false, err
+	}
+	defer file.Close()
+	plain, err := unpacked(ctx, file, s.archive)
+	if err != nil {
+		return false, err
+	}
+	defer plain.Close()
+	start := make([]byte, 512)
+	n, err := io.ReadFull(plain, start)
+	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
+		return false, cut(err)
+	}
+	if !isTar(start[:n]) {
+		return false, nil
+	}
+	for r := tar.NewReader(io.MultiReader(bytes.NewReader(start[:n]), plain)); ; {
+		header, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return true, nil
+		}
+		if err == nil {
+			err = ctx.Err()
+		}
+		if err != nil {
+			return true, cut(err)
+		}
+		if header.Typeflag == tar.TypeDir {
+			continue
+		}
+		if enough, err := each(header, r); enough || err != nil {
+			return true, err
+		}
+	}
+}
+
+// skim reads the texts of a packed tar. It stops at a disk behind the description, as a standard
+// one has it.
+func (s *Set) skim(ctx context.Context) (tarred bool, err error) {
+	described, kept := false, 0
+	return s.stream(ctx, func(h *tar.Header, r io.Reader) (bool, error) {
+		m := member{size: h.Size, link: h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse, squeezed: true}
+		if small(h.Name) && !m.link {
+			if m.text, err = bounded(r, h.Name); err != nil {
+				return false, err
+			}
+			if kept += len(m.text); kept > mostSmall {
+				return false, fmt.Errorf("%w: the archive has too much text", FilesErrBad)
+			}
+			described = described || path.Ext(h.Name) != ".mf" && !ignored(h.Name)
+		} else if described && h.Size > MostText {
+			s.partial = true
+			return true, s.add(h.Name, m)
+		}
+		return false, s.add(h.Name, m)
+	})
+}

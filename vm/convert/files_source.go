@@ -1,0 +1,126 @@
+package convert
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"vmctl/vm/disk"
+)
+
+// Source resolves a disk of a description. It consists of files of this set only, which all exist.
+func (s *Set) Source(d Disk) (disk.Source, error) {
+	var chain []disk.File
+	for _, name := range d.Files() {
+		file, err := s.unpackedFile(name)
+		if err != nil {
+			return disk.Source{}, err
+		}
+		chain = append(chain, file)
+	}
+	source, err := disk.Resolve(chain[0], d.Format, chain[1:], finder{s})
+	if err != nil {
+		if !errors.Is(err, FilesErrBad) && !errors.Is(err, ErrOutside) && !errors.Is(err, disk.ErrFetched) {
+			err = fmt.Errorf("%w: %w", FilesErrBad, err)
+		}
+		return source, fmt.Errorf("disk %s: %w", d.File, err)
+	}
+	return source, nil
+}
+
+// Distinct refuses disks whose different paths lead to one file here. VMware gives the first disk
+// on each datastore the same file name, and the guest would get one of them twice.
+func (s *Set) Distinct(disks []Disk) error {
+	if s.dir == "" { // an archive's members are found by their whole paths
+		return nil
+	}
+	names := map[string]string{}
+	for _, d := range disks {
+		m, err := s.find(d.File)
+		if d.File == "" || err != nil { // Source reports that
+			continue
+		}
+		if other, taken := names[m.path]; taken && other != d.File {
+			return fmt.Errorf("%w: the disks %.200q and %.200q would both be read from %s: name the directory of the other file with --disk-dir, or give the files different names, in the description too",
+				FilesErrBad, other, d.File, m.path)
+		}
+		names[m.path] = d.File
+	}
+	return nil
+}
+
+// unpackedFile finds a file that a description names. It returns ErrPacked until Unpack has run.
+func (s *Set) unpackedFile(name string) (disk.File, error) {
+	m, err := s.find(name)
+	if err != nil {
+		return disk.File{}, err
+	}
+	if made, ok := s.plain[name]; ok {
+		m = made
+	} else if m.squeezed {
+		return disk.File{}, fmt.Errorf("%s: %w", name, ErrPacked)
+	}
+	if packing, err := m.packing(); err != nil {
+		return disk.File{}, err
+	} else if packing != "" {
+		return disk.File{}, fmt.Errorf("%s: %w", name, ErrPacked)
+	}
+	return m.file()
+}
+
+func (m member) file() (disk.File, error) {
+	if m.squeezed {
+		return disk.File{}, fmt.Errorf("%w: a disk is in several compressed files: unpack the archive first, and import the directory", FilesErrBad)
+	}
+	file, err := disk.Stat(m.path)
+	file.Offset, file.Size = m.offset, m.size
+	return file, err
+}
+
+// finder keeps the names in an image within the files of a set.
+type finder struct{ *Set }
+
+// Backing looks beside the overlay, and then where a description's names lead.
+func (s finder) Backing(of disk.File, name string) (disk.File, error) {
+	if s.dir == "" {
+		return disk.File{}, fmt.Errorf("%w: it has only what differs from %.100q: merge the two first, and export the guest again", FilesErrBad, name)
+	}
+	name = strings.TrimPrefix(name, "file:")
+	if beside, err := filepath.EvalSymlinks(filepath.Dir(of.Path) + "/" + name); err == nil && !path.IsAbs(name) && s.contains(beside) {
+		return disk.Stat(beside)
+	}
+	m, err := s.find(name)
+	if err != nil {
+		return disk.File{}, err
+	}
+	return m.file()
+}
+
+// Extent finds a file that an image names as a part of it, and that lies beside it.
+func (s finder) Extent(of disk.File, name string) (disk.File, error) {
+	if strings.ContainsAny(name, `/\:`) || name == ".." {
+		return disk.File{}, fmt.Errorf("%w: it names the file %.100q", ErrOutside, name)
+	}
+	if s.dir == "" {
+		m, err := s.find(name)
+		if err != nil {
+			return disk.File{}, err
+		}
+		return m.file()
+	}
+	beside := filepath.Join(filepath.Dir(of.Path), name)
+	info, err := os.Lstat(beside)
+	if errors.Is(err, os.ErrNotExist) {
+		return disk.File{}, fmt.Errorf("%w: the file %.100q, which has its content, is not beside it", FilesErrBad, name)
+	}
+	if err == nil && !info.Mode().IsRegular() {
+		err = fmt.Errorf("%w: %s is a link, or no file", ErrOutside, beside)
+	}
+	if err != nil {
+		return disk.File{}, err
+	}
+	return disk.Stat(beside)
+}

@@ -1,0 +1,244 @@
+package convert
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha1"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/vm/disk"
+)
+
+const (
+	mib  = 1 << 20
+	text = "<Envelope/>"
+)
+
+// shell runs commands in a directory as their users would.
+func shell(t *testing.T, dir, commands string) {
+	t.Helper()
+	command := exec.CommandContext(t.Context(), "sh", "-ec", commands)
+	command.Dir = dir
+	if out, err := command.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v: %s", commands, err, out)
+	}
+}
+
+// content writes a disk whose bytes are known, with a hole.
+func content(t *testing.T, path string) []byte {
+	t.Helper()
+	data := make([]byte, 4*mib)
+	_, _ = rand.NewChaCha8([32]byte{1}).Read(data[:mib])
+	copy(data[3*mib:], data[:mib/2])
+	if err := os.WriteFile(path, data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return data
+}
+
+// read copies a disk of a set as an import does.
+func read(ctx context.Context, t *testing.T, s *Set, name string) ([]byte, error) {
+	t.Helper()
+	if s.Packed([]string{name}) {
+		if err := s.Unpack(ctx, t.TempDir(), []string{name}, func(int64) {}); err != nil {
+			return nil, err
+		}
+	}
+	source, err := s.Source(Disk{File: name})
+	if err != nil {
+		return nil, err
+	}
+	info, err := disk.MediaTool{}.Examine(ctx, source)
+	if err != nil {
+		return nil, err
+	}
+	to := filepath.Join(t.TempDir(), "disk.raw")
+	if err := (disk.Tool{}).Create(ctx, disk.Request{Path: to, Format: "raw", Size: info.Size}); err != nil {
+		return nil, err
+	}
+	if err := (disk.MediaTool{}).Fill(ctx, source, to, func(float64) {}); err != nil {
+		return nil, err
+	}
+	return os.ReadFile(to)
+}
+
+// TestDisks reads each format, in each kind of archive that is about, where it is.
+func TestDisks(t *testing.T) {
+	dir := t.TempDir()
+	want := content(t, filepath.Join(dir, "disk.raw"))
+	shell(t, dir, `
+		printf '<Envelope/>' >web.ovf
+		qemu-img convert -O vmdk -o subformat=streamOptimized disk.raw stream.vmdk
+		qemu-img convert -O vmdk disk.raw sparse.vmdk
+		qemu-img convert -O vmdk -o subformat=monolithicFlat disk.raw flat.vmdk
+		qemu-img convert -O vmdk -o subformat=twoGbMaxExtentSparse disk.raw split.vmdk
+		qemu-img convert -O qcow2 -c disk.raw disk.qcow2
+		qemu-img create -q -f qcow2 -F qcow2 -b disk.qcow2 above.qcow2
+		qemu-img convert -O vdi disk.raw disk.vdi
+		qemu-img convert -O vhdx disk.raw disk.vhdx
+		qemu-img convert -O vpc -o force_size=on disk.raw disk.vhd
+		qemu-img convert -O vpc -o subformat=fixed,force_size=on disk.raw fixed.vhd
+		gzip -k disk.raw stream.vmdk
+		xz -k stream.vmdk
+		mkdir sub
+		cp web.ovf stream.vmdk sub`)
+	for archive, disks := range map[string]string{
+		"": "stream.vmdk sparse.vmdk flat.vmdk split.vmdk disk.qcow2 above.qcow2 disk.vdi disk.vhdx disk.vhd fixed.vhd disk.raw disk.raw.gz stream.vmdk.gz stream.vmdk.xz",
+		"tar -cf web.ova --format=ustar ._web.ovf web.ovf stream.vmdk disk.vhdx flat.vmdk flat-flat.vmdk fixed.vhd disk.raw.gz": "disk.vhdx flat.vmdk fixed.vhd disk.raw.gz",
+		"tar -cf web.ova --format=pax web.ovf disk.vdi":             "disk.vdi",
+		"tar -cf web.ova sub":                                       "stream.vmdk",
+		"tar -czf web.ova disk.vhdx web.ovf":                        "disk.vhdx",
+		"tar -cJf web.ova web.ovf stream.vmdk":                      "stream.vmdk",
+		"zip -q web.ova web.ovf stream.vmdk disk.raw":               "stream.vmdk disk.raw",
+		"zip -q -0 web.ova web.ovf stream.vmdk":                     "stream.vmdk",
+		"cp stream.vmdk web.ova && rm -f web.ovf && touch -r . new": "web.ova",
+	} {
+		path := filepath.Join(dir, "web.ovf")
+		if archive != "" {
+			path = filepath.Join(dir, "web.ova")
+			shell(t, dir, "touch ._web.ovf; rm -f web.ova; printf '<Envelope/>' >web.ovf; "+archive)
+		} else {
+			shell(t, dir, "printf '<Envelope/>' >web.ovf")
+		}
+		s, err := Open(t.Context(), path, "")
+		if err != nil {
+			t.Errorf("%s: %v", archive, err)
+			continue
+		}
+		if name, got, err := s.Description(); err != nil || s.Disk() == "" && (string(got) != text || name != "web.ovf") {
+			t.Errorf("%s: description %s %q, %v", archive, name, got, err)
+		}
+		for _, name := range strings.Fields(disks) {
+			if got, err := read(t.Context(), t, s, name); err != nil || !bytes.Equal(got, want) {
+				t.Errorf("%s: %s: %d bytes, not those of the disk: %v", archive, name, len(got), err)
+			}
+		}
+	}
+}
+
+// TestRefused: what leads out, lies or is cut off is refused in words and in seconds, and nothing
+// of it is opened.
+func TestRefused(t *testing.T) {
+	secret := filepath.Join(t.TempDir(), "secret.raw")
+	content(t, secret)
+	for name, test := range map[string]struct {
+		make, path, disk string
+		want             error
+		say              string
+	}{
+		"up":               {"mv disk.raw ..; printf x >web.ovf", "web.ovf", "../disk.raw", ErrOutside, ""},
+		"absolute":         {"printf x >web.ovf", "web.ovf", secret, ErrOutside, "another directory"},
+		"link":             {"printf x >web.ovf; ln -s " + secret + " a.raw", "web.ovf", "a.raw", ErrOutside, ""},
+		"directory link":   {"printf x >web.ovf; ln -s " + filepath.Dir(secret) + " d", "web.ovf", "d/secret.raw", ErrOutside, ""},
+		"fifo":             {"printf x >web.ovf; mkfifo a.raw", "web.ovf", "a.raw", FilesErrBad, "no file"},
+		"backing":          {"qemu-img create -q -u -f qcow2 -F raw -b " + secret + " a.qcow2 4M", "a.qcow2", "a.qcow2", ErrOutside, ""},
+		"backing of json":  {`qemu-img create -q -u -f qcow2 -F raw -b 'json:{"driver":"file","filename":"` + secret + `"}' a.qcow2 4M`, "a.qcow2", "a.qcow2", FilesErrBad, "not there"},
+		"based on itself":  {"qemu-img create -q -f qcow2 a.qcow2 4M; qemu-img rebase -u -F qcow2 -b a.qcow2 a.qcow2", "a.qcow2", "a.qcow2", FilesErrBad, "itself"},
+		"extent":           {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "` + secret + `" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutside, ""},
+		"extent, in lines": {`printf '# Disk DescriptorFile\nversion=1\nRW\n2048\nSPARSE\n"` + secret + `"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutside, ""},
+		"extent, linked":   {`ln -s ` + secret + ` b.vmdk; printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "b.vmdk" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutside, ""},
+		"extent, distant":  {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 SPARSE "nbd:127.0.0.1:1"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutside, ""},
+		"tar up":           {"printf x >web.ovf; tar -cPf a.ova web.ovf --transform 's|disk|../disk|' disk.raw", "a.ova", "", ErrOutside, ""},
+		"tar link":         {"printf x >web.ovf; ln -s " + secret + " b.raw; tar -cf a.ova web.ovf b.raw", "a.ova", "b.raw", ErrOutside, "link"},
+		"tar cut":          {"printf x >web.ovf; tar -cf b.ova web.ovf disk.raw; head -c 3000000 b.ova >a.ova", "a.ova", "", FilesErrBad, "bytes are missing"},
+		"gzip cut":         {"printf x >web.ovf; tar -czf b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", FilesErrBad, "cut off"},
+		"packed disk cut":  {"gzip disk.raw; head -c 900000 disk.raw.gz >a.gz", "a.gz", "a.gz", FilesErrBad, "cut off"},
+		"xz cut":           {"xz disk.raw; head -c 900000 disk.raw.xz >a.xz", "a.xz", "a.xz", FilesErrBad, "cut off"},
+		"zip cut":          {"printf x >web.ovf; zip -q b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", FilesErrBad, "cut off"},
+		"much text":        {"truncate -s 10G web.ovf", "web.ovf", "", FilesErrBad, "more than 2 MiB"},
+		"much packed text": {"truncate -s 30M web.ovf; tar -czf a.ova web.ovf", "a.ova", "", FilesErrBad, "more than 2 MiB"},
+		"many guests":      {"touch a.ovf b.ovf", ".", "", FilesErrBad, "2 guests"},
+		"nothing":          {"touch a.txt; rm disk.raw", ".", "", FilesErrBad, "no description"},
+		"missing":          {"printf x >web.ovf", "web.ovf", "gone.vmdk", FilesErrBad, "not there"},
+		"a web page":       {"printf '<html>' >a.vmdk", "a.vmdk", "a.vmdk", nil, "web page"},
+		"differing VHD":    {"qemu-img convert -O vpc disk.raw a.vhd; printf '\\0\\0\\0\\4' | dd of=a.vhd bs=1 seek=60 conv=notrunc status=none", "a.vhd", "a.vhd", nil, "merge"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := filepath.Join(t.TempDir(), "in")
+			if err := os.Mkdir(dir, 0o700); err != nil {
+				t.Fatal(err)
+			}
+			content(t, filepath.Join(dir, "disk.raw"))
+			shell(t, dir, test.make)
+			began := time.Now()
+			s, err := Open(t.Context(), filepath.Join(dir, test.path), "")
+			if err == nil {
+				_, _, err = s.Description()
+			}
+			if err == nil && test.disk != "" {
+				_, err = read(t.Context(), t, s, test.disk)
+			}
+			if err == nil || test.want != nil && !errors.Is(err, test.want) || !strings.Contains(err.Error(), test.say) {
+				t.Errorf("%v, want %v: %q", err, test.want, test.say)
+			}
+			if took := time.Since(began); took > 10*time.Second {
+				t.Errorf("it took %v", took)
+			}
+		})
+	}
+}
+
+// TestBeside: a directory that the user has named may have what a description names.
+func TestBeside(t *testing.T) {
+	images, dir := t.TempDir(), t.TempDir()
+	want := content(t, filepath.Join(images, "web.raw"))
+	shell(t, dir, "printf x >web.xml")
+	s, err := Open(t.Context(), filepath.Join(dir, "web.xml"), images)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := read(t.Context(), t, s, filepath.Join(images, "web.raw")); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("%d bytes, %v", len(got), err)
+	}
+}
+
+// TestManifest compares what has a checksum, whatever its line ends with.
+func TestManifest(t *testing.T) {
+	dir := t.TempDir()
+	data := content(t, filepath.Join(dir, "disk.raw"))
+	for _, end := range []string{"\n", "\r\n"} {
+		manifest := fmt.Sprintf("SHA1(disk.raw)= %x%sSHA256 (web.ovf) = %x%s", sha1.Sum(data), end, sha256.Sum256([]byte(text)), end)
+		for _, archive := range []string{"", "tar -cf a.ova web.ovf web.mf disk.raw", "tar -czf a.ova web.ovf web.mf disk.raw"} {
+			for _, bad := range []string{"", "web.ovf", "disk.raw"} {
+				if err := errors.Join(os.WriteFile(filepath.Join(dir, "web.mf"), []byte(manifest), 0o600), os.WriteFile(filepath.Join(dir, "web.ovf"), []byte(text), 0o600)); err != nil {
+					t.Fatal(err)
+				}
+				held := bytes.Clone(data)
+				if bad == "disk.raw" {
+					held[5] ^= 1
+				}
+				if err := os.WriteFile(filepath.Join(dir, "disk.raw"), held, 0o600); err != nil {
+					t.Fatal(err)
+				}
+				if bad == "web.ovf" {
+					shell(t, dir, "printf ' ' >>web.ovf")
+				}
+				path := "web.ovf"
+				if archive != "" {
+					shell(t, dir, archive)
+					path = "a.ova"
+				}
+				s, err := Open(t.Context(), filepath.Join(dir, path), "")
+				if err == nil {
+					err = s.Unpack(t.Context(), t.TempDir(), []string{"disk.raw"}, func(int64) {})
+				}
+				if err != nil {
+					t.Fatal(err)
+				}
+				known, err := s.Check(t.Context(), "web.ovf", "disk.raw")
+				if !known || (bad == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), bad+" is not as it was") {
+					t.Errorf("%s, bad %q: %v, %v", archive, bad, known, err)
+				}
+			}
+		}
+	}
+}

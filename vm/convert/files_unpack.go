@@ -1,0 +1,304 @@
+package convert
+
+import (
+	"archive/tar"
+	"archive/zip"
+	"bytes"
+	"compress/bzip2"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"strconv"
+
+	"github.com/klauspost/compress/zstd"
+
+	"vmctl/vm/disk"
+)
+
+// packings are what files are packed with, by how they begin.
+var packings = []struct{ begin, name string }{
+	{"\x1f\x8b", "gzip"}, {"\xfd7zXZ\x00", "xz"}, {"\x28\xb5\x2f\xfd", "zstd"}, {"BZh", "bzip2"}, {"\x89LZO\x00", "lzop"},
+}
+
+func packingOf(start []byte) string {
+	for _, p := range packings {
+		if bytes.HasPrefix(start, []byte(p.begin)) {
+			return p.name
+		}
+	}
+	return ""
+}
+
+type closer struct {
+	io.Reader
+	close func() error
+}
+
+func (c closer) Close() error { return c.close() }
+
+// unpacked reads what is packed. Both readers have to be closed.
+func unpacked(ctx context.Context, r io.Reader, packing string) (io.ReadCloser, error) {
+	switch packing {
+	case "gzip":
+		plain, err := gzip.NewReader(r)
+		if err != nil {
+			return nil, cut(err)
+		}
+		return plain, nil
+	case "bzip2":
+		return io.NopCloser(bzip2.NewReader(r)), nil
+	case "zstd":
+		plain, err := zstd.NewReader(r, zstd.WithDecoderMaxMemory(256<<20), zstd.WithDecoderConcurrency(1))
+		if err != nil {
+			return nil, cut(err)
+		}
+		return plain.IOReadCloser(), nil
+	case "xz":
+		return unxz(ctx, r)
+	}
+	return nil, fmt.Errorf("%w: it is packed with %s: unpack it first", FilesErrBad, packing)
+}
+
+// unxz has the program unpack, in bounded memory.
+func unxz(ctx context.Context, r io.Reader) (io.ReadCloser, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	command := exec.CommandContext(ctx, "xz", "--decompress", "--stdout", "--memlimit-decompress=512MiB")
+	command.Stdin = r
+	var said bytes.Buffer
+	command.Stderr = &said
+	out, err := command.StdoutPipe()
+	if err == nil {
+		err = command.Start()
+	}
+	if errors.Is(err, exec.ErrNotFound) {
+		err = fmt.Errorf("%w: it is packed with xz, which this host lacks: install xz-utils, or unpack it first", FilesErrBad)
+	}
+	if err != nil {
+		cancel()
+		return nil, err
+	}
+	var last error // once there is one
+	read := readerFunc(func(p []byte) (int, error) {
+		if last != nil {
+			return 0, last
+		}
+		n, err := out.Read(p)
+		if err != nil {
+			if last = err; errors.Is(err, io.EOF) {
+				if failed := command.Wait(); failed != nil {
+					last = fmt.Errorf("xz: %w: %.200s", failed, said.String())
+				}
+			}
+		}
+		return n, last
+	})
+	return closer{read, func() error {
+		cancel()
+		if last == nil || !errors.Is(last, io.EOF) && command.ProcessState == nil {
+			_ = command.Wait() // it was not read to its end
+		}
+		return nil
+	}}, nil
+}
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
+
+// Plain reads a file as it is unpacked.
+func Plain(ctx context.Context, name string) (io.ReadCloser, error) {
+	file, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	start := make([]byte, 8)
+	n, err := file.ReadAt(start, 0)
+	packing := packingOf(start[:n])
+	if err != nil && !errors.Is(err, io.EOF) || packing == "" {
+		return file, nil
+	}
+	plain, err := unpacked(ctx, file, packing)
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return closer{plain, func() error { return errors.Join(plain.Close(), file.Close()) }}, nil
+}
+
+// Packed says whether some of these disks have to be unpacked before they can be read.
+func (s *Set) Packed(disks []string) bool {
+	for _, name := range disks {
+		if _, err := s.unpackedFile(name); errors.Is(err, ErrPacked) {
+			return true
+		}
+	}
+	return false
+}
+
+// Unpack writes disks that are packed to a directory. tell hears how many bytes were written.
+func (s *Set) Unpack(ctx context.Context, dir string, disks []string, tell func(bytes int64)) error {
+	u := unpacking{ctx: ctx, dir: dir, tell: tell}
+	wanted := map[string]bool{}
+	for _, name := range disks {
+		m, err := s.find(name)
+		if err != nil {
+			return err
+		}
+		if m.squeezed {
+			wanted[path.Join(path.Dir(s.about), memberName(name))] = true
+			if plain, err := url.PathUnescape(name); err == nil {
+				wanted[path.Join(path.Dir(s.about), memberName(plain))] = true
+			}
+		}
+	}
+	if len(wanted) > 0 {
+		if err := s.unpackArchive(&u, wanted); err != nil {
+			return err
+		}
+		s.partial = false
+	}
+	for _, name := range disks {
+		m, err := s.find(name)
+		if err != nil {
+			return err
+		}
+		packing, err := m.packing()
+		if err != nil || packing == "" {
+			if err != nil {
+				return err
+			}
+			continue
+		}
+		if err := s.unpackDisk(&u, name, m, packing); err != nil {
+			return fmt.Errorf("unpack %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+func (s *Set) unpackArchive(u *unpacking, wanted map[string]bool) error {
+	if s.archive == "zip" {
+		r, err := zip.OpenReader(s.Path)
+		if err != nil && !errors.Is(err, zip.ErrInsecurePath) {
+			return cut(err)
+		}
+		defer r.Close()
+		for _, f := range r.File {
+			if name := memberName(zipName(f)); wanted[name] && f.Mode().IsRegular() {
+				content, err := f.Open()
+				if err != nil {
+					return cut(err)
+				}
+				m, err := u.write(content)
+				if err = errors.Join(err, content.Close()); err != nil {
+					return err
+				}
+				s.members[name] = m
+				delete(wanted, name)
+			}
+		}
+		return nil
+	}
+	_, err := s.stream(u.ctx, func(h *tar.Header, r io.Reader) (enough bool, err error) {
+		name := memberName(h.Name)
+		if !wanted[name] || h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse {
+			return false, nil
+		}
+		s.members[name], err = u.write(r)
+		delete(wanted, name)
+		return len(wanted) == 0, err
+	})
+	return err
+}
+
+// packing is what a disk is packed with by itself.
+func (m member) packing() (string, error) {
+	r, err := m.open()
+	if err != nil {
+		return "", err
+	}
+	defer r.Close()
+	start := make([]byte, 8)
+	n, err := io.ReadFull(r, start)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		err = nil
+	}
+	return packingOf(start[:n]), err
+}
+
+func (s *Set) unpackDisk(u *unpacking, name string, m member, packing string) error {
+	r, err := m.open()
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	plain, err := unpacked(u.ctx, r, packing)
+	if err != nil {
+		return err
+	}
+	defer plain.Close()
+	made, err := u.write(plain)
+	if err == nil {
+		if s.plain == nil {
+			s.plain = map[string]member{}
+		}
+		s.plain[name] = made
+	}
+	return err
+}
+
+// unpacking writes files, and leaves holes where they have zeroes.
+type unpacking struct {
+	ctx   context.Context
+	dir   string
+	tell  func(int64)
+	files int
+	bytes int64
+}
+
+func (u *unpacking) write(r io.Reader) (m member, err error) {
+	u.files++
+	m.path = filepath.Join(u.dir, strconv.Itoa(u.files))
+	file, err := os.OpenFile(m.path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return m, err
+	}
+	defer func() { err = errors.Join(err, file.Close()) }()
+	part, zeroes := make([]byte, 256<<10), make([]byte, 256<<10)
+	for {
+		if err := u.ctx.Err(); err != nil {
+			return m, context.Cause(u.ctx)
+		}
+		n, err := io.ReadFull(r, part)
+		if n > 0 && !bytes.Equal(part[:n], zeroes[:n]) {
+			if err := disk.CheckReserve(u.dir, int64(n)); err != nil {
+				return m, err
+			}
+			if _, err := file.WriteAt(part[:n], m.size); err != nil {
+				return m, err
+			}
+		}
+		m.size += int64(n)
+		u.bytes += int64(n)
+		u.tell(u.bytes)
+		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) && n < len(part) && ended(r) {
+			return m, file.Truncate(m.size)
+		}
+		if err != nil {
+			return m, cut(err)
+		}
+	}
+}
+
+// ended says whether a reader that gave less than was asked for has nothing more, rather than
+// being cut off: it says so when it is asked again.
+func ended(r io.Reader) bool {
+	n, err := r.Read(make([]byte, 1))
+	return n == 0 && errors.Is(err, io.EOF)
+}

@@ -1,0 +1,254 @@
+package convert
+
+import (
+	"cmp"
+	"encoding/xml"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+type libvirtDomain struct {
+	Name   string `xml:"name"`
+	UUID   string `xml:"uuid"`
+	Memory struct {
+		Unit  string `xml:"unit,attr"`
+		Value string `xml:",chardata"`
+	} `xml:"memory"`
+	CPUs struct {
+		Current string `xml:"current,attr"`
+		Most    string `xml:",chardata"`
+	} `xml:"vcpu"`
+	OS struct {
+		Firmware string `xml:"firmware,attr"`
+		Loader   struct {
+			Type string `xml:"type,attr"`
+		} `xml:"loader"`
+		Kernel string `xml:"kernel"`
+		Type   struct {
+			Arch string `xml:"arch,attr"`
+		} `xml:"type"`
+	} `xml:"os"`
+	System struct {
+		ID string `xml:"id,attr"`
+	} `xml:"metadata>libosinfo>os"`
+	HyperV *struct{} `xml:"features>hyperv"`
+	Clock  struct {
+		Offset string `xml:"offset,attr"`
+		Basis  string `xml:"basis,attr"`
+		Timers []struct {
+			Name    string `xml:"name,attr"`
+			Present string `xml:"present,attr"`
+		} `xml:"timer"`
+	} `xml:"clock"`
+	Devices struct {
+		Disks  []libvirtDisk    `xml:"disk"`
+		NICs   []libvirtNIC     `xml:"interface"`
+		Others []libvirtElement `xml:",any"`
+	} `xml:"devices"`
+	Others []libvirtElement `xml:",any"`
+}
+
+type libvirtElement struct{ XMLName xml.Name }
+
+// libvirtLeft is what stays behind, by the name of its element.
+var libvirtLeft = map[string]string{
+	"hostdev": "a device of its host", "filesystem": "a directory of its host", "tpm": "a TPM, with all that is sealed by it", "sound": "a sound card",
+	"redirdev": "USB redirection", "smartcard": "a smart card reader", "parallel": "a parallel port", "watchdog": "a watchdog", "shmem": "shared memory",
+	"vsock": "a vsock device", "memory": "a memory module", "cputune": "CPU pinning and limits", "numatune": "NUMA placement", "memtune": "memory limits",
+	"blkiotune": "I/O limits", "memoryBacking": "its memory backing, such as huge pages", "commandline": "its own QEMU arguments", "cpu": "its CPU model",
+	"sysinfo": "its SMBIOS strings", "launchSecurity": "memory encryption",
+}
+
+type libvirtDisk struct {
+	Type   string `xml:"type,attr"`
+	Device string `xml:"device,attr"`
+	Source struct {
+		File      string    `xml:"file,attr"`
+		Dev       string    `xml:"dev,attr"`
+		Volume    string    `xml:"volume,attr"`
+		Name      string    `xml:"name,attr"`
+		Encrypted *struct{} `xml:"encryption"`
+	} `xml:"source"`
+	Target struct {
+		Bus string `xml:"bus,attr"`
+		Dev string `xml:"dev,attr"`
+	} `xml:"target"`
+	Driver struct {
+		Type string `xml:"type,attr"`
+	} `xml:"driver"`
+	Address *struct {
+		Controller string `xml:"controller,attr"`
+		Bus        string `xml:"bus,attr"`
+		Slot       string `xml:"slot,attr"`
+		Function   string `xml:"function,attr"`
+		Target     string `xml:"target,attr"`
+		Unit       string `xml:"unit,attr"`
+	} `xml:"address"`
+	Encrypted *struct{} `xml:"encryption"`
+	Limits    *struct{} `xml:"iotune"`
+	Boot      struct {
+		Order string `xml:"order,attr"`
+	} `xml:"boot"`
+	ReadOnly *struct{} `xml:"readonly"`
+}
+
+// bus returns the disk's bus, which libvirt derives from the target's name if it is not given.
+func (d libvirtDisk) bus() string {
+	return firstOf(d.Target.Bus, map[string]string{"vd": "virtio", "hd": "ide", "sd": "scsi"}[d.Target.Dev[:min(2, len(d.Target.Dev))]])
+}
+
+// inGuestOrder sorts disks by bus, in the order in which the buses first appear, and then as the
+// guest finds them: by address, or by target name, from which libvirt derives missing addresses.
+func inGuestOrder(disks []libvirtDisk) {
+	buses, unaddressed := map[string]int{}, map[string]bool{}
+	for _, d := range disks {
+		if d.Device == "" || d.Device == "disk" {
+			buses[d.bus()] = cmp.Or(buses[d.bus()], len(buses)+1)
+		}
+		unaddressed[d.bus()] = unaddressed[d.bus()] || d.Address == nil
+	}
+	address := func(d libvirtDisk) (numbers []uint64) {
+		if a := d.Address; !unaddressed[d.bus()] {
+			for _, field := range []string{a.Controller, a.Bus, a.Slot, a.Function, a.Target, a.Unit} {
+				n, _ := strconv.ParseUint(field[:min(len(field), 10)], 0, 32) // 0 if absent
+				numbers = append(numbers, n)
+			}
+		}
+		return numbers
+	}
+	slices.SortStableFunc(disks, func(a, b libvirtDisk) int {
+		return cmp.Or(buses[a.bus()]-buses[b.bus()], slices.Compare(address(a), address(b)), len(a.Target.Dev)-len(b.Target.Dev), cmp.Compare(a.Target.Dev, b.Target.Dev))
+	})
+}
+
+// windowsSign returns the setting that libvirt's tools give to Windows alone, or "".
+func (v libvirtDomain) windowsSign() string {
+	if v.HyperV != nil {
+		return "Hyper-V enlightenments"
+	}
+	for _, timer := range v.Clock.Timers {
+		if timer.Name == "hypervclock" && timer.Present != "no" {
+			return "a Hyper-V clock"
+		}
+	}
+	if v.localTime() {
+		return "a hardware clock in local time"
+	}
+	return ""
+}
+
+func (v libvirtDomain) localTime() bool {
+	return v.Clock.Offset == "localtime" || v.Clock.Offset == "timezone" || v.Clock.Basis == "localtime"
+}
+
+type libvirtNIC struct {
+	Model struct {
+		Type string `xml:"type,attr"`
+	} `xml:"model"`
+	Filter *struct{} `xml:"filterref"`
+	Limits *struct{} `xml:"bandwidth"`
+	MAC    struct {
+		Address string `xml:"address,attr"`
+	} `xml:"mac"`
+	Source struct {
+		Bridge  string `xml:"bridge,attr"`
+		Network string `xml:"network,attr"`
+		Dev     string `xml:"dev,attr"`
+	} `xml:"source"`
+	Tags []struct {
+		ID string `xml:"id,attr"`
+	} `xml:"vlan>tag"`
+	Link struct {
+		State string `xml:"state,attr"`
+	} `xml:"link"`
+}
+
+func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
+	var v libvirtDomain
+	if err := d.DecodeElement(&v, &root); err != nil {
+		return g, err
+	}
+	if arch := v.OS.Type.Arch; arch != "" && arch != "x86_64" && arch != "i686" {
+		return g, fmt.Errorf("%w: the guest is made for %.20s processors, and those here are x86-64", ErrBad, arch)
+	}
+	g = Guest{Kind: "libvirt", Name: strings.TrimSpace(v.Name), UUID: strings.TrimSpace(v.UUID), System: v.System.ID, CPUs: number(firstOf(v.CPUs.Current, v.CPUs.Most)), Firmware: BIOS}
+	if g.Memory, err = foreignBytes(v.Memory.Value, v.Memory.Unit, 1<<10); err != nil {
+		return g, err
+	}
+	if v.OS.Firmware == "efi" || v.OS.Loader.Type == "pflash" {
+		g.Firmware = UEFI
+	}
+	g.LocalTime = v.localTime()
+	if sign := v.windowsSign(); sign != "" && (g.System == "" || strings.HasSuffix(g.System, "libosinfo.org/unknown")) {
+		g.System = "Windows"
+		g.Notes = append(g.Notes, "it does not name its operating system, and is taken for Windows because it has "+sign)
+	}
+	if len(v.Devices.Disks) > maxDevices {
+		return g, errDevices
+	}
+	inGuestOrder(v.Devices.Disks)
+	first := 0
+	for _, d := range v.Devices.Disks {
+		switch d.Device {
+		case "cdrom":
+			g.Left = append(g.Left, "a CD-ROM drive")
+			continue
+		case "floppy":
+			g.Left = append(g.Left, "a floppy drive")
+			continue
+		case "lun":
+			g.Left = append(g.Left, "a device of its host")
+			continue
+		}
+		file := firstOf(d.Source.File, d.Source.Dev, d.Source.Volume)
+		if file == "" {
+			return g, fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that", ErrBad, d.Type, d.Source.Name)
+		}
+		if order := number(d.Boot.Order); order > 0 && (first == 0 || order < first) {
+			g.Boot, first = len(g.Disks), order
+		}
+		if d.ReadOnly != nil {
+			g.Left = append(g.Left, "that a disk is read-only")
+		}
+		if d.Encrypted != nil || d.Source.Encrypted != nil {
+			return g, fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", ErrBad, file)
+		}
+		if d.Limits != nil {
+			g.Left = append(g.Left, "a limit of a disk")
+		}
+		disk := Disk{File: file, Bus: d.bus(), Slot: d.Target.Dev}
+		if d.Driver.Type == "raw" {
+			disk.Format = "raw"
+		}
+		g.Disks = append(g.Disks, disk)
+	}
+	for _, n := range v.Devices.NICs {
+		card := NIC{MAC: n.MAC.Address, Network: firstOf(n.Source.Bridge, n.Source.Network, n.Source.Dev), Model: n.Model.Type}
+		if n.Filter != nil {
+			g.Left = append(g.Left, "firewall rules")
+		}
+		if n.Limits != nil {
+			g.Left = append(g.Left, "a limit of a network card")
+		}
+		switch {
+		case n.Link.State == "down":
+			card = card.unplugged()
+		case len(n.Tags) == 1:
+			card.VLAN = number(n.Tags[0].ID)
+		case len(n.Tags) > 1:
+			g.Left = append(g.Left, "a card's list of VLANs: it hears all")
+		}
+		g.NICs = append(g.NICs, card)
+	}
+	for _, element := range slices.Concat(v.Devices.Others, v.Others) {
+		if left := libvirtLeft[element.XMLName.Local]; left != "" {
+			g.Left = append(g.Left, left)
+		}
+	}
+	if v.OS.Kernel != "" {
+		g.Left = append(g.Left, "a kernel from a file of its host: to keep it, make the guest by `vmctl vm create --kernel FILE --image DISK`")
+	}
+	return g, nil
+}

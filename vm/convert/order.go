@@ -1,0 +1,73 @@
+package convert
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+)
+
+// mergeBuses orders the disks for a machine that has only virtio and SATA, so that as many as
+// possible keep their device names: virtio disks first (/dev/vda stays /dev/vda), then those on the
+// bus of the boot disk, then the other buses. Each bus keeps its order.
+func (g *Guest) mergeBuses() {
+	if len(g.Disks) == 0 {
+		return
+	}
+	rank := map[string]int{g.Disks[g.Boot].Bus: 1}
+	rank["virtio"] = 0
+	order := make([]int, len(g.Disks))
+	for i, d := range g.Disks {
+		if _, seen := rank[d.Bus]; !seen {
+			rank[d.Bus] = 2 + i
+		}
+		order[i] = i
+	}
+	slices.SortStableFunc(order, func(a, b int) int { return rank[g.Disks[a].Bus] - rank[g.Disks[b].Bus] })
+	disks := make([]Disk, len(order))
+	for to, from := range order {
+		disks[to] = g.Disks[from]
+	}
+	g.Disks, g.Boot = disks, slices.Index(order, g.Boot)
+}
+
+// bootFrom makes the first of the slots that has a disk the boot disk.
+func (g *Guest) bootFrom(slots ...string) {
+	index := map[string]int{}
+	for i, d := range g.Disks {
+		index[d.Slot] = i
+	}
+	for _, slot := range slots {
+		if i, ok := index[slot]; ok {
+			g.Boot = i
+			return
+		}
+	}
+}
+
+// ordered returns the keys so that scsi0:10 comes behind scsi0:2.
+func ordered(values map[string]string) (keys []string) {
+	sortKeys := make(map[string]string, len(values))
+	for key := range values {
+		keys, sortKeys[key] = append(keys, key), numbersWithLength(key)
+	}
+	slices.SortFunc(keys, func(a, b string) int { return cmp.Compare(sortKeys[a], sortKeys[b]) })
+	return keys
+}
+
+// numbersWithLength puts its length before each number, so that a longer one sorts later.
+func numbersWithLength(key string) string {
+	var out []byte
+	for i := 0; i < len(key); {
+		end := i
+		for end < len(key) && '0' <= key[end] && key[end] <= '9' {
+			end++
+		}
+		if end == i {
+			end++
+		} else {
+			out = strconv.AppendInt(out, int64(min(end-i, 9)), 10)
+		}
+		out, i = append(out, key[i:end]...), end
+	}
+	return string(out)
+}

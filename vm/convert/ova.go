@@ -1,0 +1,98 @@
+package convert
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"hash"
+	"io"
+	"math"
+	"time"
+)
+
+const block = 512
+
+func padded(size int64) int64 { return (size + block - 1) / block * block }
+
+// ovaMember is a file in the archive.
+type ovaMember struct {
+	name     string
+	at, size int64 // of its content
+}
+
+// header writes what stands before a member's content.
+func (m ovaMember) header(out io.WriterAt, now time.Time) error {
+	format := tar.FormatUSTAR
+	if m.size >= 8<<30 { // what that can say
+		format = tar.FormatGNU
+	}
+	var head bytes.Buffer
+	if err := tar.NewWriter(&head).WriteHeader(&tar.Header{Name: m.name, Size: m.size, Mode: 0o644, ModTime: now, Format: format}); err != nil {
+		return err
+	}
+	if head.Len() != block {
+		return fmt.Errorf("the name %q is too long for an OVA", m.name)
+	}
+	_, err := out.WriteAt(head.Bytes(), m.at-block)
+	return err
+}
+
+// Write writes a guest whose disks have File and Size. disk writes one of them as a VMDK, and says
+// how long that is.
+func Write(out io.WriterAt, g Guest, disk func(i int, to io.Writer) (int64, error)) error {
+	now, lengths, sums := time.Now().Truncate(time.Second), make([]int64, len(g.Disks)), make([]hash.Hash, len(g.Disks)+1)
+	for i := range lengths {
+		lengths[i] = math.MaxInt64 // no number is longer
+	}
+	about := ovaMember{name: g.Name + ".ovf", at: block, size: int64(len(OVF(g, lengths)))}
+	manifest := ovaMember{name: g.Name + ".mf", at: about.at + padded(about.size) + block}
+	for i := range sums {
+		sums[i] = sha256.New()
+	}
+	manifest.size = int64(len(manifestOf(about.name, g, sums)))
+	end := manifest.at + padded(manifest.size)
+	for i, d := range g.Disks {
+		m := ovaMember{name: d.File, at: end + block}
+		to := bufio.NewWriterSize(io.NewOffsetWriter(out, m.at), 1<<20)
+		size, err := disk(i, io.MultiWriter(to, sums[i+1]))
+		if err == nil {
+			err = to.Flush()
+		}
+		if err != nil {
+			return err
+		}
+		m.size, lengths[i] = size, size
+		if err := m.header(out, now); err != nil {
+			return err
+		}
+		end = m.at + padded(size)
+	}
+	text := OVF(g, lengths)
+	text = append(text, bytes.Repeat([]byte{'\n'}, int(about.size)-len(text))...)
+	_, _ = sums[0].Write(text)
+	for _, part := range []struct {
+		ovaMember
+		content []byte
+	}{{about, text}, {manifest, manifestOf(about.name, g, sums)}} {
+		if err := part.header(out, now); err != nil {
+			return err
+		}
+		if _, err := out.WriteAt(part.content, part.at); err != nil {
+			return err
+		}
+	}
+	_, err := out.WriteAt(make([]byte, 2*block), end)
+	return err
+}
+
+func manifestOf(about string, g Guest, sums []hash.Hash) []byte {
+	var out bytes.Buffer
+	fmt.Fprintf(&out, "SHA256(%s)= %s\n", about, hex.EncodeToString(sums[0].Sum(nil)))
+	for i, d := range g.Disks {
+		fmt.Fprintf(&out, "SHA256(%s)= %s\n", d.File, hex.EncodeToString(sums[i+1].Sum(nil)))
+	}
+	return out.Bytes()
+}

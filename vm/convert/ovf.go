@@ -1,0 +1,423 @@
+package convert
+
+import (
+	"cmp"
+	"encoding/xml"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// envelope is an OVF. Names are those without a namespace: dialects differ in these. oVirt, for
+// which virt-v2v writes too, has sections whose type is an attribute.
+type envelope struct {
+	Files []ovfFile `xml:"References>File"`
+	Disks []ovfDisk `xml:"DiskSection>Disk"`
+	ovfContent
+	properties map[string]string // defaults, by key
+	Sections   []ovfSection      `xml:"Section"`
+	Sizes      []struct {
+		ID      string `xml:"id,attr"`
+		Default string `xml:"default,attr"`
+	} `xml:"DeploymentOptionSection>Configuration"`
+}
+
+type ovfFile struct {
+	ID    string `xml:"id,attr"`
+	Name  string `xml:"href,attr"`
+	Chunk string `xml:"chunkSize,attr"`
+}
+
+type ovfDisk struct {
+	ID       string `xml:"diskId,attr"`
+	File     string `xml:"fileRef,attr"`
+	Capacity string `xml:"capacity,attr"`
+	Units    string `xml:"capacityAllocationUnits,attr"`
+	Parent   string `xml:"parentRef,attr"`
+}
+
+type ovfSystem struct {
+	ovfContent           // of a vApp
+	Startup    *struct{} `xml:"StartupSection"`
+
+	ID        string        `xml:"id,attr"`
+	Type      string        `xml:"type,attr"`
+	Name      string        `xml:"Name"`
+	OS        ovfOS         `xml:"OperatingSystemSection"`
+	Hardware  []ovfSection  `xml:"VirtualHardwareSection"`
+	Sections  []ovfSection  `xml:"Section"`
+	Settings  []ovfProperty `xml:"ProductSection>Property"`
+	BootOrder []ovfBoot     `xml:"BootOrderSection"` // VMware's
+	// VirtualBox adds its own description, which alone has some of it.
+	Machine *vboxMachine `xml:"Machine"`
+}
+
+func (s *ovfSystem) name() string { return firstOf(s.Name, s.ID) }
+
+type ovfOS struct {
+	Type        string `xml:"osType,attr"` // VMware's
+	VirtualBox  string `xml:"OSType"`
+	Description string `xml:"Description"`
+}
+
+type ovfProperty struct {
+	Key   string `xml:"key,attr"`
+	Value string `xml:"value,attr"`
+}
+
+type ovfBoot struct {
+	Type string `xml:"type,attr"`
+	ID   string `xml:"instanceId,attr"`
+}
+
+type ovfSection struct {
+	Type        string    `xml:"type,attr"`
+	Description string    `xml:"Description"`
+	Disks       []ovfDisk `xml:"Disk"`
+	Items       []ovfItem `xml:"Item"`
+	Storage     []ovfItem `xml:"StorageItem"`
+	Ethernet    []ovfItem `xml:"EthernetPortItem"`
+	Config      []struct {
+		Key   string `xml:"key,attr"`
+		Value string `xml:"value,attr"`
+	} `xml:"Config"`
+}
+
+type ovfItem struct {
+	Resource    int      `xml:"ResourceType"`
+	SubType     string   `xml:"ResourceSubType"`
+	ID          string   `xml:"InstanceID"`
+	OldID       string   `xml:"InstanceId"` // of OVF 0.9
+	Connected   string   `xml:"AutomaticAllocation"`
+	Limit       string   `xml:"Limit"`
+	Reservation string   `xml:"Reservation"`
+	Parent      string   `xml:"Parent"`
+	Place       string   `xml:"AddressOnParent"`
+	For         string   `xml:"configuration,attr"` // sizes of the guest that have it; empty: all
+	Bound       string   `xml:"bound,attr"`
+	Quantity    string   `xml:"VirtualQuantity"`
+	Units       string   `xml:"AllocationUnits"`
+	Host        []string `xml:"HostResource"`
+	Connection  []string `xml:"Connection"`
+	Address     string   `xml:"Address"`
+	MAC         string   `xml:"MACAddress"`     // oVirt's
+	Kind        string   `xml:"Type"`           // oVirt's
+	Sockets     string   `xml:"num_of_sockets"` // oVirt's
+	Cores       string   `xml:"cpu_per_socket"` // oVirt's
+}
+
+// Resource types of an item, as CIM numbers them.
+const (
+	resourceCPU, resourceMemory          = 3, 4
+	resourceIDE, resourceSCSI            = 5, 6
+	resourceNIC                          = 10
+	resourceFloppy, resourceCD           = 14, 15
+	resourceDVD, resourceDisk            = 16, 17
+	resourceSATA                         = 20
+	resourceSerial, resourceParallel     = 21, 22
+	resourceUSB, resourceVideo, resAudio = 23, 24, 35
+	resourceOther                        = 1
+)
+
+func parseOVF(d *xml.Decoder, root xml.StartElement, which string) (g Guest, err error) {
+	var e envelope
+	if err := d.DecodeElement(&e, &root); err != nil {
+		return g, err
+	}
+	var all members
+	all.collect(e.ovfContent)
+	s, left, err := all.pick(which)
+	if err != nil {
+		return g, err
+	}
+	e.properties = map[string]string{}
+	for _, p := range slices.Concat(all.settings, s.Settings) {
+		e.properties[p.Key] = p.Value
+	}
+	for _, section := range e.Sections {
+		e.Disks = append(e.Disks, section.Disks...)
+	}
+	for _, section := range s.Sections {
+		switch {
+		case strings.HasSuffix(section.Type, "VirtualHardwareSection_Type"):
+			s.Hardware = append(s.Hardware, section)
+		case strings.HasSuffix(section.Type, "OperatingSystemSection_Type"):
+			s.OS.Description = section.Description
+		}
+	}
+	g = Guest{Kind: "OVF", Name: s.name(), Left: left, System: firstOf(s.OS.Type, s.OS.VirtualBox, s.OS.Description)}
+	if len(s.Settings) > 0 {
+		g.Left = append(g.Left, "settings for its first start (vApp properties)")
+	}
+	if len(s.Hardware) == 0 {
+		return g, fmt.Errorf("%w: it says nothing of the guest's hardware", ErrBad)
+	}
+	for _, c := range s.Hardware[0].Config {
+		if strings.EqualFold(c.Key, "firmware") {
+			g.Firmware = firmware(c.Value)
+		}
+	}
+	if len(s.Hardware) > 1 {
+		g.Notes = append(g.Notes, fmt.Sprintf("it describes its hardware for %d platforms, and the first is used", len(s.Hardware)))
+	}
+	if len(e.Sizes) > 1 {
+		g.Notes = append(g.Notes, fmt.Sprintf("it has %d deployment options, and the default, %.40q, is used", len(e.Sizes), e.defaultSize()))
+	}
+	if err := e.hardware(&g, s.Hardware[0], s.BootOrder); err != nil {
+		return g, err
+	}
+	if unused := len(e.Disks) - len(g.Disks); unused > 0 && len(all.guests) == 1 {
+		g.Left = append(g.Left, slices.Repeat([]string{"a disk that is not attached"}, unused)...)
+	}
+	if m := s.Machine; m != nil {
+		g.UUID = strings.Trim(m.UUID, "{}")
+		g.Firmware = firstOf(g.Firmware, firmware(m.Hardware.Firmware.Type))
+		g.Left = append(g.Left, m.left()...)
+		cards := m.cards()
+		for i := range min(len(g.NICs), len(cards)) {
+			if g.NICs[i].MAC = firstOf(g.NICs[i].MAC, cards[i].MAC); cards[i].Apart {
+				g.NICs[i].Network, g.NICs[i].Apart = cards[i].Network, true
+			}
+		}
+	}
+	return g, nil
+}
+
+func (e envelope) hardware(g *Guest, section ovfSection, boot []ovfBoot) (err error) {
+	items := e.chosen(slices.Concat(section.Items, section.Storage, section.Ethernet))
+	if err := e.disks(g, items, boot); err != nil {
+		return err
+	}
+	for _, item := range items {
+		if (item.Resource == resourceCPU || item.Resource == resourceMemory) && number(item.Limit)+number(item.Reservation) > 0 {
+			g.Left = append(g.Left, "a limit or reservation of CPU or memory")
+		}
+		switch item.Resource {
+		case resourceCPU:
+			g.CPUs = number(item.Quantity)
+			if sockets := number(item.Sockets); sockets > 0 {
+				g.CPUs = sockets * max(1, number(item.Cores))
+			}
+		case resourceMemory:
+			if g.Memory, err = foreignBytes(item.Quantity, item.Units, 1<<20); err != nil {
+				return err
+			}
+		case resourceNIC:
+			card := NIC{MAC: firstOf(item.Address, item.MAC), Model: strings.TrimLeft(item.SubType, "0123456789")} // oVirt has a number
+			if len(item.Connection) > 0 {
+				card.Network = item.Connection[0]
+			}
+			if g.NICs = append(g.NICs, card); strings.TrimSpace(item.Connected) == "false" && len(g.NICs) <= maxDevices {
+				g.Notes = append(g.Notes, fmt.Sprintf("NIC %d was not connected at power-on, and is here", len(g.NICs)))
+			}
+		default:
+			if left := item.left(); left != "" {
+				g.Left = append(g.Left, left)
+			}
+		}
+	}
+	return nil
+}
+
+// disks gives the guest its disks, by bus, controller and address. Unless a boot order says
+// otherwise it boots from the bus that the OVF has a disk on first.
+func (e envelope) disks(g *Guest, items []ovfItem, boot []ovfBoot) error {
+	type attached struct {
+		item                          ovfItem
+		bus                           string
+		busRank, address, first, unit int
+	}
+	controllers := map[string]ovfItem{}
+	for _, item := range items {
+		if item.bus() != "" {
+			controllers[item.id()] = item
+		}
+	}
+	var list []attached
+	buses, parents := map[string]int{}, map[string]int{}
+	for _, item := range items {
+		if item.Resource != resourceDisk {
+			continue
+		}
+		if len(list) == maxDevices {
+			return errDevices
+		}
+		controller := controllers[strings.TrimSpace(item.Parent)]
+		bus := controller.bus()
+		buses[bus], parents[item.Parent] = cmp.Or(buses[bus], len(buses)+1), cmp.Or(parents[item.Parent], len(parents)+1)
+		list = append(list, attached{item, bus, buses[bus], number(controller.Address), parents[item.Parent], number(item.Place)})
+	}
+	slices.SortStableFunc(list, func(a, b attached) int {
+		return cmp.Or(a.busRank-b.busRank, a.address-b.address, a.first-b.first, a.unit-b.unit)
+	})
+	slots := map[string]int{}
+	for i, a := range list {
+		host := ""
+		if len(a.item.Host) > 0 {
+			host = a.item.Host[0]
+		}
+		d, err := e.disk(host)
+		if err != nil {
+			return err
+		}
+		if d.Bus = a.bus; a.bus != "" {
+			d.Slot = fmt.Sprintf("%s%d:%d", a.bus, a.address, a.unit)
+		}
+		g.Disks, slots[a.item.id()] = append(g.Disks, d), i
+	}
+	for _, b := range boot {
+		if i, ok := slots[b.ID]; ok && b.Type == "disk" {
+			g.Boot = i
+			break
+		}
+	}
+	return nil
+}
+
+func (i ovfItem) id() string { return firstOf(i.ID, i.OldID) }
+
+// bus returns the bus of a disk controller, or "" for any other item.
+func (i ovfItem) bus() string {
+	switch kind := strings.ToLower(i.SubType); {
+	case i.Resource != resourceIDE && i.Resource != resourceSCSI && i.Resource != resourceSATA:
+		return ""
+	case strings.Contains(kind, "nvme"):
+		return "nvme"
+	case i.Resource == resourceIDE:
+		return "ide"
+	case i.Resource == resourceSCSI || strings.Contains(kind, "scsi") || strings.Contains(kind, "sas"):
+		return "scsi"
+	}
+	return "sata"
+}
+
+func (e envelope) defaultSize() (size string) {
+	for i, s := range e.Sizes {
+		if i == 0 || s.Default == "true" || s.Default == "1" {
+			size = s.ID
+		}
+	}
+	return size
+}
+
+// chosen returns the items of the default deployment option.
+func (e envelope) chosen(items []ovfItem) []ovfItem {
+	size := e.defaultSize()
+	return slices.DeleteFunc(items, func(i ovfItem) bool {
+		return i.Bound == "min" || i.Bound == "max" || i.For != "" && !slices.Contains(strings.Fields(i.For), size)
+	})
+}
+
+// left is what an item is that no guest has here.
+func (i ovfItem) left() string {
+	switch i.Resource {
+	case resourceFloppy:
+		return "a floppy drive"
+	case resourceCD, resourceDVD:
+		return "a CD-ROM drive"
+	case resourceSerial:
+		return "a serial port"
+	case resourceParallel:
+		return "a parallel port"
+	case resourceUSB:
+		return "a USB controller"
+	case resAudio:
+		return "a sound card"
+	case resourceOther:
+		switch kind := strings.ToLower(i.SubType); {
+		case strings.Contains(kind, "passthrough"):
+			return "a device of its host"
+		case strings.Contains(kind, "tpm"):
+			return "a TPM, with all that is sealed by it"
+		case strings.Contains(kind, "sound"):
+			return "a sound card"
+		case kind != "" && !strings.Contains(kind, "vmci"):
+			return fmt.Sprintf("a device of type %.40q", kind)
+		}
+	case 0, resourceIDE, resourceSCSI, resourceSATA, resourceDisk, resourceVideo:
+	default:
+		return fmt.Sprint("a device of OVF resource type ", i.Resource)
+	}
+	return ""
+}
+
+// disk finds one by the words of an item: ovf:/disk/ID, /file/ID, or what oVirt has.
+func (e envelope) disk(resource string) (d Disk, err error) {
+	words := strings.TrimPrefix(strings.TrimSpace(resource), "ovf:")
+	if strings.HasPrefix(words, "//") { // OVF 0.9
+		words = words[1:]
+	}
+	file := ""
+	if id, ok := strings.CutPrefix(words, "/file/"); ok {
+		file = id
+	} else {
+		id, byID := strings.CutPrefix(words, "/disk/")
+		found := false
+		for _, one := range e.Disks {
+			if byID && one.ID != id || !byID && one.File != words {
+				continue
+			}
+			if one.Parent != "" {
+				return d, fmt.Errorf("%w: disk %.60q has only what differs from another one: remove the guest's snapshots there, and export it again", ErrBad, one.ID)
+			}
+			if key, ok := strings.CutPrefix(one.Capacity, "${"); ok { // the user is asked for it; a file knows its own
+				if value, known := e.properties[strings.TrimSuffix(key, "}")]; known || one.File != "" {
+					one.Capacity = value
+				}
+			}
+			if d.Size, err = foreignBytes(one.Capacity, one.Units, 1); err != nil {
+				return d, err
+			}
+			file, found = one.File, true
+			break
+		}
+		if !found {
+			return d, fmt.Errorf("%w: the guest has a disk %.60q, of which there is nothing more", ErrBad, resource)
+		}
+		if file == "" {
+			return d, nil
+		}
+	}
+	for _, f := range e.Files {
+		if f.ID != file && f.Name != file {
+			continue
+		}
+		if n, _ := strconv.ParseInt(f.Chunk, 10, 64); n > 0 {
+			return d, fmt.Errorf("%w: disk %.60q is in several files: join them with cat, and remove chunkSize", ErrBad, f.Name)
+		}
+		d.File = f.Name
+		return d, nil
+	}
+	return d, fmt.Errorf("%w: it does not say which file %.60q is", ErrBad, file)
+}
+
+func firstOf(list ...string) string {
+	for _, one := range list {
+		if one = strings.TrimSpace(one); one != "" {
+			return one
+		}
+	}
+	return ""
+}
+
+// number is a count; 0: not said, or none.
+func number(text string) int {
+	n, err := strconv.Atoi(strings.TrimSpace(text))
+	if err != nil || n < 0 {
+		return 0
+	}
+	return n
+}
+
+// firmware reads what is said of it everywhere: efi, uefi, EFI64, ovmf, bios, seabios.
+func firmware(text string) string {
+	text = strings.ToLower(strings.TrimSpace(text))
+	switch {
+	case text == "":
+		return ""
+	case strings.Contains(text, "efi"), text == "ovmf":
+		return UEFI
+	}
+	return BIOS
+}

@@ -1,0 +1,110 @@
+package convert
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+func word(path ...string) string {
+	text, _ := os.ReadFile(filepath.Join(path...))
+	return strings.TrimSpace(string(text))
+}
+
+// describe looks at the machine that this runs on.
+func describe() *Machine {
+	name, _ := os.Hostname()
+	m := &Machine{Name: name, CPUs: runtime.NumCPU(), Disks: []PhysicalDisk{}, NICs: []PhysicalNIC{}, ByPath: []string{}}
+	for line := range strings.Lines(word("/etc/os-release")) {
+		if text, ok := strings.CutPrefix(line, "PRETTY_NAME="); ok {
+			m.System = strings.Trim(strings.TrimSpace(text), `"'`)
+		}
+	}
+	if fields := strings.Fields(word("/proc/meminfo")); len(fields) > 1 {
+		kib, _ := strconv.ParseInt(fields[1], 10, 64)
+		m.Memory = kib << 10
+	}
+	_, err := os.Stat("/sys/firmware/efi")
+	m.UEFI = err == nil
+	disks, _ := os.ReadDir("/sys/class/block")
+	for _, entry := range disks {
+		dir := filepath.Join("/sys/class/block", entry.Name())
+		sectors, _ := strconv.ParseInt(word(dir, "size"), 10, 64)
+		if sectors == 0 || word(dir, "partition") != "" {
+			continue
+		}
+		_, device := os.Stat(filepath.Join(dir, "device"))
+		sector, _ := strconv.Atoi(word(dir, "queue", "logical_block_size"))
+		m.Disks = append(m.Disks, PhysicalDisk{
+			Sector: sector,
+			Path:   "/dev/" + strings.ReplaceAll(entry.Name(), "!", "/"), Size: sectors * 512, Name: word(dir, "device", "model"),
+			Main: device == nil && word(dir, "ro") != "1" && word(dir, "removable") != "1",
+		})
+	}
+	cards, _ := os.ReadDir("/sys/class/net")
+	for _, entry := range cards {
+		dir := filepath.Join("/sys/class/net", entry.Name())
+		if _, err := os.Stat(filepath.Join(dir, "device")); err == nil {
+			m.NICs = append(m.NICs, PhysicalNIC{entry.Name(), word(dir, "address")})
+		}
+	}
+	for line := range strings.Lines(word("/etc/fstab")) {
+		if line = strings.TrimSpace(line); strings.HasPrefix(line, "/dev/") && !strings.HasPrefix(line, "/dev/mapper/") && !strings.HasPrefix(line, "/dev/disk/by-uuid/") {
+			m.ByPath = append(m.ByPath, line)
+		}
+	}
+	return m
+}
+
+// mountedOf are the places where file systems are mounted that are on a disk, its partitions, or
+// what is built on these; each once.
+func mountedOf(disk string) (places []string) {
+	numbers := map[string]bool{}
+	var add func(dir string)
+	add = func(dir string) {
+		number := word(dir, "dev")
+		if number == "" || numbers[number] {
+			return
+		}
+		numbers[number] = true
+		parts, _ := filepath.Glob(filepath.Join(dir, "*", "partition"))
+		for _, part := range parts {
+			add(filepath.Dir(part))
+		}
+		above, _ := os.ReadDir(filepath.Join(dir, "holders"))
+		for _, one := range above {
+			add(filepath.Join("/sys/class/block", one.Name()))
+		}
+	}
+	real, err := filepath.EvalSymlinks(disk)
+	if err != nil {
+		return nil
+	}
+	add(filepath.Join("/sys/class/block", filepath.Base(real)))
+	seen := map[string]bool{}
+	for line := range strings.Lines(word("/proc/self/mountinfo")) {
+		fields := strings.Fields(line)
+		if len(fields) < 5 {
+			continue
+		}
+		number := fields[2]
+		if i := slices.Index(fields, "-"); strings.HasPrefix(number, "0:") && i > 0 && i+2 < len(fields) { // btrfs has one of its own
+			var stat unix.Stat_t
+			if unix.Stat(fields[i+2], &stat) == nil && stat.Mode&unix.S_IFMT == unix.S_IFBLK {
+				number = fmt.Sprintf("%d:%d", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))
+			}
+		}
+		if numbers[number] && !seen[number] {
+			seen[number] = true
+			places = append(places, strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`).Replace(fields[4]))
+		}
+	}
+	slices.Reverse(places) // what is mounted on others first
+	return places
+}

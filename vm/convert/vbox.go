@@ -1,0 +1,267 @@
+package convert
+
+import (
+	"cmp"
+	"encoding/xml"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+type vboxMachine struct {
+	UUID   string `xml:"uuid,attr"`
+	Name   string `xml:"name,attr"`
+	System string `xml:"OSType,attr"`
+	// State is the file with the memory of a guest that was saved.
+	State     string     `xml:"stateFile,attr"`
+	Snapshots []struct{} `xml:"Snapshot"` // each has the hardware of its time, which is not read
+	// OldDisks are those of VirtualBox 2.1 and before.
+	OldDisks []struct{} `xml:"HardDiskAttachments>HardDiskAttachment"`
+
+	HardDisks []vboxMedium `xml:"MediaRegistry>HardDisks>HardDisk"`
+	Hardware  struct {
+		CPU struct {
+			Count string `xml:"count,attr"`
+		} `xml:"CPU"`
+		Memory struct {
+			MiB string `xml:"RAMSize,attr"`
+		} `xml:"Memory"`
+		Firmware struct {
+			Type string `xml:"type,attr"`
+		} `xml:"Firmware"`
+		TPM struct {
+			Type string `xml:"type,attr"`
+		} `xml:"TrustedPlatformModule"`
+		USB         []struct{}       `xml:"USB>Controllers>Controller"`
+		Audio       vboxSwitch       `xml:"AudioAdapter"`
+		Serial      []vboxSwitch     `xml:"UART>Port"`
+		Adapters    []vboxAdapter    `xml:"Network>Adapter"`
+		Controllers []vboxController `xml:"StorageControllers>StorageController"` // since 7.0
+		Shared      []struct{}       `xml:"SharedFolders>SharedFolder"`
+	} `xml:"Hardware"`
+	Controllers []vboxController `xml:"StorageControllers>StorageController"`
+}
+
+type vboxSwitch struct {
+	Enabled bool `xml:"enabled,attr"`
+}
+
+type vboxMedium struct {
+	Type       string `xml:"type,attr"`
+	Format     string `xml:"format,attr"`
+	Properties []struct {
+		Name string `xml:"name,attr"`
+	} `xml:"Property"`
+	UUID   string       `xml:"uuid,attr"`
+	File   string       `xml:"location,attr"`
+	Others []vboxMedium `xml:"HardDisk"` // which have what differs
+}
+
+type vboxController struct {
+	Type    string       `xml:"type,attr"`
+	Devices []vboxDevice `xml:"AttachedDevice"`
+}
+
+type vboxDevice struct {
+	Type   string `xml:"type,attr"`
+	Port   string `xml:"port,attr"`
+	Device string `xml:"device,attr"`
+	Image  struct {
+		UUID string `xml:"uuid,attr"`
+	} `xml:"Image"`
+}
+
+type vboxAdapter struct {
+	Enabled string `xml:"enabled,attr"`
+	MAC     string `xml:"MACAddress,attr"`
+	Type    string `xml:"type,attr"`
+	Cable   string `xml:"cable,attr"`
+	Bridged *struct {
+		Name string `xml:"name,attr"`
+	} `xml:"BridgedInterface"`
+	Internal *struct {
+		Name string `xml:"name,attr"`
+	} `xml:"InternalNetwork"`
+	HostOnly *struct {
+		Name string `xml:"name,attr"`
+	} `xml:"HostOnlyInterface"`
+	HostNetwork *struct { // since 7.0
+		Name string `xml:"name,attr"`
+	} `xml:"HostOnlyNetwork"`
+	Forwards []struct{} `xml:"NAT>Forwarding"`
+}
+
+func (m vboxMachine) cards() (cards []NIC) {
+	for _, a := range m.Hardware.Adapters {
+		if !strings.EqualFold(a.Enabled, "true") {
+			continue
+		}
+		card := NIC{MAC: a.MAC, Network: "NAT", Model: a.Type}
+		switch {
+		case a.Cable == "false":
+			card = card.unplugged()
+		case a.HostNetwork != nil:
+			card.Network, card.Apart = a.HostNetwork.Name, true
+		case a.Bridged != nil:
+			card.Network = a.Bridged.Name
+		case a.Internal != nil:
+			card.Network, card.Apart = a.Internal.Name, true
+		case a.HostOnly != nil:
+			card.Network, card.Apart = a.HostOnly.Name, true
+		}
+		cards = append(cards, card)
+	}
+	return cards
+}
+
+func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
+	var file struct {
+		Machine *vboxMachine `xml:"Machine"`
+		Sealed  *struct{}    `xml:"MachineEncrypted"`
+	}
+	if err := d.DecodeElement(&file, &root); err != nil {
+		return g, err
+	}
+	m := file.Machine
+	if m == nil {
+		why := "it describes no guest"
+		if file.Sealed != nil {
+			why = "it is encrypted: remove the encryption in VirtualBox first"
+		}
+		return g, fmt.Errorf("%w: %s", ErrBad, why)
+	}
+	g = Guest{
+		Kind: "VirtualBox", Name: m.Name, UUID: strings.Trim(m.UUID, "{}"), System: m.System,
+		CPUs: max(1, number(m.Hardware.CPU.Count)), Memory: int64(number(m.Hardware.Memory.MiB)) << 20,
+		Firmware: firstOf(firmware(m.Hardware.Firmware.Type), BIOS), NICs: m.cards(),
+	}
+	if len(m.OldDisks) > 0 {
+		return g, fmt.Errorf("%w: it is of a VirtualBox before 2.2: open it with a newer one first", ErrBad)
+	}
+	if g.Left = m.left(); len(m.Hardware.USB) > 0 {
+		g.Left = append(g.Left, "a USB controller")
+	}
+	if m.Hardware.Audio.Enabled {
+		g.Left = append(g.Left, "a sound card")
+	}
+	if slices.Contains(m.Hardware.Serial, vboxSwitch{true}) {
+		g.Left = append(g.Left, "a serial port")
+	}
+	return g, m.disks(&g)
+}
+
+// left lists what stays behind and is not among the items of an OVF.
+func (m vboxMachine) left() (left []string) {
+	if t := m.Hardware.TPM.Type; t != "" && !strings.EqualFold(t, "None") {
+		left = append(left, "a TPM, with all that is sealed by it")
+	}
+	if slices.ContainsFunc(m.Hardware.Adapters, func(a vboxAdapter) bool { return len(a.Forwards) > 0 }) {
+		left = append(left, "forwarded ports")
+	}
+	if len(m.Hardware.Shared) > 0 {
+		left = append(left, "shared folders")
+	}
+	if len(m.Snapshots) > 0 {
+		left = append(left, leftSnapshots)
+	}
+	if m.State != "" {
+		left = append(left, leftMemory)
+	}
+	return left
+}
+
+// disks gives the guest the disks of its current state.
+func (m vboxMachine) disks(g *Guest) error {
+	registry := vboxRegistry{}
+	registry.add(m.HardDisks, nil)
+	controllers := slices.Concat(m.Hardware.Controllers, m.Controllers)
+	rank := func(c vboxController) int { // VirtualBox's BIOS looks for disks in this order
+		return slices.Index([]string{"ide", "sata", "scsi", "nvme"}, vboxBus(c.Type))
+	}
+	slices.SortStableFunc(controllers, func(a, b vboxController) int { return rank(a) - rank(b) })
+	for _, c := range controllers {
+		slices.SortStableFunc(c.Devices, func(a, b vboxDevice) int {
+			return cmp.Or(number(a.Port)-number(b.Port), number(a.Device)-number(b.Device))
+		})
+		for _, device := range c.Devices {
+			switch device.Type {
+			case "HardDisk":
+				if len(g.Disks) == maxDevices {
+					return errDevices
+				}
+				d, err := registry.disk(g, device.Image.UUID)
+				if err != nil {
+					return err
+				}
+				d.Bus = vboxBus(c.Type)
+				d.Slot = fmt.Sprintf("%s%d:%d", d.Bus, number(device.Port), number(device.Device))
+				g.Disks = append(g.Disks, d)
+			case "DVD":
+				g.Left = append(g.Left, "a CD-ROM drive")
+			case "Floppy":
+				g.Left = append(g.Left, "a floppy drive")
+			}
+		}
+	}
+	return nil
+}
+
+// vboxRegistry has the images of a guest by UUID. Each snapshot adds a differencing image.
+type vboxRegistry map[string]*vboxImage
+
+type vboxImage struct {
+	*vboxMedium
+	parent    *vboxImage
+	encrypted bool
+}
+
+// maxSnapshots limits the length of a chain of differencing images.
+const maxSnapshots = 64
+
+func (r vboxRegistry) add(list []vboxMedium, parent *vboxImage) {
+	for i := range list {
+		image := &vboxImage{vboxMedium: &list[i], parent: parent}
+		for _, p := range image.Properties {
+			image.encrypted = image.encrypted || p.Name == "CRYPT/KeyStore"
+		}
+		r[strings.ToLower(image.UUID)] = image
+		r.add(image.Others, image)
+	}
+}
+
+// disk returns an image with those that it is an overlay of.
+func (r vboxRegistry) disk(g *Guest, uuid string) (d Disk, err error) {
+	top := r[strings.ToLower(uuid)]
+	if top == nil {
+		return d, fmt.Errorf("%w: the guest has a disk %.60q, of which there is nothing more; export a linked clone as an OVA", ErrBad, uuid)
+	}
+	d.File = top.File
+	for image := top; image != nil; image = image.parent {
+		switch {
+		case image.encrypted:
+			return d, fmt.Errorf("%w: disk %.80q is encrypted: remove the encryption in VirtualBox first", ErrBad, image.File)
+		case image.File == "" || strings.EqualFold(image.Format, "iSCSI"):
+			return d, fmt.Errorf("%w: disk %.60q is not in a file", ErrBad, uuid)
+		case len(d.Parents) == maxSnapshots:
+			return d, fmt.Errorf("%w: disk %.80q has more than %d snapshots: remove some in VirtualBox first", ErrBad, d.File, maxSnapshots)
+		case image != top:
+			d.Parents = append(d.Parents, image.File)
+		}
+		if image.Type == "Immutable" {
+			g.Left = append(g.Left, "that a disk forgets its changes")
+		}
+	}
+	return d, nil
+}
+
+func vboxBus(controller string) string {
+	switch controller {
+	case "AHCI":
+		return "sata"
+	case "PIIX3", "PIIX4", "ICH6":
+		return "ide"
+	case "NVMe":
+		return "nvme"
+	}
+	return "scsi" // also virtio-scsi, whose driver is not that of a virtio disk
+}

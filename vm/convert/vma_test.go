@@ -1,0 +1,60 @@
+package convert
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"testing"
+
+	"vmctl/vm/convert/vmatest"
+)
+
+// fixed is a disk in memory that does not grow.
+type fixed []byte
+
+func (f fixed) WriteAt(p []byte, off int64) (int, error) {
+	if off+int64(len(p)) > int64(len(f)) {
+		return 0, io.ErrShortWrite
+	}
+	return copy(f[off:], p), nil
+}
+
+func TestRestore(t *testing.T) {
+	one, two := make([]byte, 70*cluster+1536), make([]byte, 3*cluster)
+	_, _ = rand.NewChaCha8([32]byte{1}).Read(one[5*vmaBlock : 6*cluster])
+	copy(one[len(one)-5:], "ended")
+	copy(two[cluster:], "second")
+	file := vmatest.Write("name: web\n", []string{"drive-scsi0", "drive-virtio1"}, [][]byte{one, two})
+	restore := func(file []byte) (a, b fixed, err error) {
+		a, b = make(fixed, len(one)), make(fixed, len(two))
+		backup, err := VmaOpen(bytes.NewReader(file))
+		if err != nil {
+			return a, b, err
+		}
+		if len(backup.Disks) != 2 || backup.Disks[0].Size != int64(len(one)) || string(backup.Config) != "name: web\n" {
+			t.Errorf("it has %+v, %q", backup.Disks, backup.Config)
+		}
+		return a, b, backup.Restore(t.Context(), func(name string) io.WriterAt {
+			return map[string]io.WriterAt{"drive-scsi0": a, "drive-virtio1": b}[name]
+		}, func(int64) {})
+	}
+	if a, b, err := restore(file); err != nil || !bytes.Equal(a, one) || !bytes.Equal(b, two) {
+		t.Errorf("the disks are not those of the backup: %v", err)
+	}
+	for _, cut := range []int{9, 100, 12300, 13000, len(file) / 2, len(file) - 1, len(file) - 512*3} {
+		if _, _, err := restore(file[:cut]); !errors.Is(err, errDamaged) {
+			t.Errorf("cut off after %d of %d bytes: %v", cut, len(file), err)
+		}
+	}
+	for _, at := range []int{20, 5000, len(file) - 600} { // the last is in a header or data: either is no panic
+		bad := bytes.Clone(file)
+		bad[at] ^= 0xff
+		if _, _, err := restore(bad); at < 12288 && !errors.Is(err, errDamaged) {
+			t.Errorf("with another byte at %d: %v", at, err)
+		}
+	}
+	if _, _, err := restore([]byte("something else, which is no backup")); !errors.Is(err, ErrFormat) {
+		t.Error(err)
+	}
+}

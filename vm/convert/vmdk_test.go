@@ -1,0 +1,87 @@
+package convert
+
+import (
+	"bytes"
+	"io"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+// sparse is a disk with data in some places.
+type sparse struct {
+	*bytes.Reader
+	runs [][2]int64
+}
+
+func (s sparse) Data(from int64) (start, end int64, err error) {
+	for _, r := range s.runs {
+		if from < r[1] {
+			return max(from, r[0]), r[1], nil
+		}
+	}
+	return 0, 0, io.EOF
+}
+
+// TestVmdkWrite has qemu-img find the same disk in what was written.
+func TestVmdkWrite(t *testing.T) {
+	const mib = 1 << 20
+	dir := t.TempDir()
+	for _, size := range []int64{mib, 70*mib + 512, 100 * mib} {
+		data := make([]byte, size)
+		runs := [][2]int64{{0, 200}, {mib / 2, mib}}
+		if size > mib {
+			runs = append(runs, [2]int64{33*mib - 7, 33*mib + 9000}, [2]int64{size - 300, size})
+		}
+		for i, r := range runs {
+			_, _ = rand.NewChaCha8([32]byte{byte(i)}).Read(data[r[0]:r[1]])
+		}
+		raw, path := filepath.Join(dir, "disk.raw"), filepath.Join(dir, "disk.vmdk")
+		if err := os.WriteFile(raw, data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		file, err := os.Create(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		told := int64(0)
+		written, err := VmdkWrite(t.Context(), file, sparse{bytes.NewReader(data), runs}, size, 7, func(done int64) { told = done })
+		if err != nil || file.Close() != nil || told != size {
+			t.Fatalf("%d bytes: %v, told %d", size, err, told)
+		}
+		if info, err := os.Stat(path); err != nil || info.Size() != written || written > 2*mib {
+			t.Errorf("%d bytes: %d were written, %v", size, written, err)
+		}
+		for _, args := range [][]string{{"check", "-f", "vmdk", path}, {"compare", "-f", "vmdk", "-F", "raw", path, raw}} {
+			if out, err := exec.CommandContext(t.Context(), "qemu-img", args...).CombinedOutput(); err != nil {
+				t.Errorf("%d bytes: %s: %v: %s", size, args[0], err, out)
+			}
+		}
+	}
+}
+
+// lastGrain is a disk whose only data is its last grain. It counts the calls of Data.
+type lastGrain struct {
+	size  int64
+	calls *int
+}
+
+func (d lastGrain) ReadAt(p []byte, _ int64) (int, error) {
+	p[0] = 1
+	return len(p), nil
+}
+
+func (d lastGrain) Data(from int64) (start, end int64, err error) {
+	*d.calls++
+	return max(from, d.size-grain), d.size, nil
+}
+
+func TestWriteSkipsEmptyTables(t *testing.T) {
+	d := lastGrain{2 << 40, new(int)}
+	written, err := VmdkWrite(t.Context(), io.Discard, d, d.size, 7, func(int64) {})
+	if err != nil || written > 1<<20 || *d.calls > 2 {
+		t.Errorf("%d bytes were written after %d searches for data: %v", written, *d.calls, err)
+	}
+}

@@ -1,0 +1,119 @@
+package convert
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"vmctl/vm/parse"
+)
+
+var (
+	vmxLine   = regexp.MustCompile(`^\s*([A-Za-z0-9_.:-]+)\s*=\s*(?:"(.*)"|([^"\s#]+))\s*(?:#[^"]*)?$`)
+	vmxDisk   = regexp.MustCompile(`^(scsi|sata|ide|nvme)(\d+):(\d+)\.filename$`)
+	vmxCard   = regexp.MustCompile(`^ethernet(\d+)\.present$`)
+	vmxDevice = regexp.MustCompile(`^([a-z_]+)\d*\.present$`)
+	vmxDelta  = regexp.MustCompile(`-\d{6}\.vmdk$`)
+	vmxEscape = regexp.MustCompile(`\|[0-9A-Fa-f]{2}`)
+)
+
+// vmxLeft are the devices that stay behind, by the start of their keys.
+var vmxLeft = map[string]string{
+	"vtpm": "a TPM, with all that is sealed by it", "usb": "a USB controller", "usb_xhci": "a USB controller", "sound": "a sound card", "floppy": "a floppy drive",
+	"serial": "a serial port", "parallel": "a parallel port", "pcipassthru": "a device of its host", "sharedfolder": "a shared folder",
+	"nvdimm": "persistent memory", "vwdt": "a watchdog",
+}
+
+// vmxValues reads VMware's key = "value" lines in the code page that they name. Case does not
+// matter in keys.
+func vmxValues(data []byte) (map[string]string, error) {
+	codePage := parse.VMwareCodePage(data)
+	data, err := parse.FromCodePage(codePage, data)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrBad, err)
+	}
+	values := map[string]string{}
+	for line := range strings.Lines(string(data)) {
+		m := vmxLine.FindStringSubmatch(line)
+		if m == nil {
+			continue
+		}
+		value := vmxEscape.ReplaceAllStringFunc(m[2]+m[3], func(code string) string {
+			b, _ := strconv.ParseUint(code[1:], 16, 8)
+			return string([]byte{byte(b)})
+		})
+		if !utf8.ValidString(value) { // escaped bytes are in the code page too
+			if decoded, err := parse.FromCodePage(codePage, []byte(value)); err == nil {
+				value = string(decoded)
+			}
+		}
+		values[strings.ToLower(m[1])] = value
+	}
+	return values, nil
+}
+
+func parseVMX(data []byte) (g Guest, err error) {
+	values, err := vmxValues(data)
+	if err != nil {
+		return g, err
+	}
+	if values["virtualhw.version"] == "" && values["config.version"] == "" {
+		return g, fmt.Errorf("%w: it is no .vmx file of VMware, or an encrypted one", ErrBad)
+	}
+	on := func(key string) bool { return strings.EqualFold(values[key], "true") }
+	g = Guest{
+		Kind: "VMware", Name: values["displayname"], System: values["guestos"], CPUs: max(1, number(values["numvcpus"])),
+		Memory: int64(number(firstOf(values["memsize"], "256"))) << 20, Firmware: firstOf(firmware(values["firmware"]), BIOS),
+	}
+	if id := strings.NewReplacer(" ", "", "-", "").Replace(values["uuid.bios"]); len(id) == 32 {
+		g.UUID = strings.ToLower(strings.Join([]string{id[:8], id[8:12], id[12:16], id[16:20], id[20:]}, "-"))
+	}
+	snapshots := false
+	for _, key := range ordered(values) {
+		if m := vmxCard.FindStringSubmatch(key); m != nil && on(key) {
+			card := "ethernet" + m[1]
+			nic := NIC{MAC: firstOf(values[card+".address"], values[card+".generatedaddress"]), Network: firstOf(values[card+".networkname"], values[card+".connectiontype"]), Model: values[card+".virtualdev"]}
+			if nic.Apart = slices.Contains([]string{"hostonly", "pvn"}, values[card+".connectiontype"]); strings.EqualFold(values[card+".startconnected"], "false") {
+				nic = nic.unplugged()
+			}
+			g.NICs = append(g.NICs, nic)
+		}
+		if m := vmxDevice.FindStringSubmatch(key); m != nil && on(key) && vmxLeft[m[1]] != "" {
+			g.Left = append(g.Left, vmxLeft[m[1]])
+		}
+		m := vmxDisk.FindStringSubmatch(key)
+		if m == nil {
+			continue
+		}
+		device := strings.TrimSuffix(key, ".filename")
+		kind := strings.ToLower(values[device+".devicetype"])
+		switch {
+		case strings.EqualFold(values[device+".present"], "false"), strings.EqualFold(values[m[1]+m[2]+".present"], "false"):
+		case strings.Contains(kind, "passthru"):
+			g.Left = append(g.Left, "a device of its host")
+		case strings.Contains(kind, "cdrom") || values[key] == "auto detect" || strings.HasSuffix(strings.ToLower(values[key]), ".iso"):
+			g.Left = append(g.Left, "a CD-ROM drive")
+		case kind == "rawdisk":
+			return g, fmt.Errorf("%w: %s is a disk of its host", ErrBad, device)
+		default:
+			g.Disks = append(g.Disks, Disk{File: values[key], Bus: m[1], Slot: device})
+			snapshots = snapshots || vmxDelta.MatchString(values[key])
+			if strings.Contains(values[device+".mode"], "nonpersistent") {
+				g.Left = append(g.Left, "that a disk forgets its changes")
+			}
+		}
+	}
+	// Unless it is said, a guest was installed on the controller that VMware gives it first.
+	g.bootFrom(append(strings.Split(strings.ReplaceAll(strings.ToLower(values["bios.hddorder"]), " ", ""), ","), "scsi0:0", "nvme0:0")...)
+	if snapshots {
+		g.Left = append(g.Left, leftSnapshots)
+	}
+	if values["checkpoint.vmstate"] != "" {
+		g.Left = append(g.Left, leftMemory)
+	}
+	slices.Sort(g.Left)
+	return g, nil
+}

@@ -1,0 +1,68 @@
+package disk
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"unicode/utf8"
+)
+
+// packed are files that hold an image, or took the place of one, and that anything which
+// reads images takes for a raw disk. A disk itself begins with code or with zeros.
+var packed = []struct {
+	begin string
+	at    int64
+	what  string
+	help  string
+}{
+	{"\x1f\x8b\x08", 0, "packed with gzip", "unpack it with gunzip"},
+	{"\xfd7zXZ\x00", 0, "packed with xz", "unpack it with unxz"},
+	{"\x28\xb5\x2f\xfd", 0, "packed with zstd", "unpack it with unzstd"},
+	{"\x04\x22\x4d\x18", 0, "packed with lz4", "unpack it with unlz4"},
+	{"\x02\x21\x4c\x18", 0, "packed with lz4", "unpack it with unlz4"}, // as kernels and their initrds are
+	{"\x89LZO\x00", 0, "packed with lzop", "unpack it with lzop -d"},
+	{"VMA\x00", 0, "a backup of Proxmox VE", "bring its guest here with \"vmctl import\""},
+	{"BZh", 0, "packed with bzip2", "unpack it with bunzip2"},
+	{"PK\x03\x04", 0, "a zip archive", "unpack it with unzip"},
+	{"7z\xbc\xaf\x27\x1c", 0, "a 7z archive", "unpack it with 7z"},
+	{"ustar", 257, "a tar archive, as .ova files are", "unpack it with tar and use the image in it"},
+	{"WithoutFreeSpace", 0, "in format parallels", convertIt},
+	{"WithouFreSpacExt", 0, "in format parallels", convertIt},
+	{"Bochs Virtual HD Image", 0, "in format bochs", convertIt},
+	{"#!/bin/sh\n#V2.0 Format", 0, "in format cloop", convertIt},
+}
+
+const convertIt = `convert it with "qemu-img convert -O qcow2" first`
+
+// footer begins the last sector of a VHD. One of fixed size has no other sign.
+const (
+	footer     = "conectix"
+	footerSize = 512
+)
+
+// isText says whether the beginning of a file is for people to read: a list of checksums,
+// or what stands in the place of a large file. Of a disk it is code, zeros or numbers.
+func isText(start []byte) bool {
+	for _, b := range start {
+		if b < ' ' && b != '\n' && b != '\r' && b != '\t' || b == 0x7f {
+			return false
+		}
+	}
+	return utf8.Valid(bytes.TrimRightFunc(start, func(r rune) bool { return r == utf8.RuneError }))
+}
+
+// checkUnwrapped refuses two kinds of image that only `vmctl import` takes: a fixed VHD, and a
+// LUKS volume, which is an encrypted image to QEMU and a raw disk to a guest.
+func checkUnwrapped(s Source) error {
+	return s.Read(func(r *io.SectionReader) error {
+		start := make([]byte, len(footer))
+		_, _ = r.ReadAt(start, 0) // a shorter file is neither
+		switch {
+		case s.Format == "vpc" && string(start) != footer:
+			return errors.New("it is a VHD of fixed size: convert it with \"qemu-img convert -f vpc -O qcow2\"")
+		case bytes.HasPrefix(start, []byte("LUKS\xba\xbe\x00\x01")):
+			return errors.New("it is in format luks: " + convertIt)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,165 @@
+package disk
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+)
+
+// header is what an untrusted image says of itself. It is read without qemu-img, which opens
+// whatever an image refers to as soon as it looks at it.
+type header struct {
+	format        string
+	backing       name
+	backingFormat string       // "raw" if the backing file must not be probed
+	extents       []extentLine // none if the image holds its own data
+	// differencing marks an overlay that refers to its parent by UUID.
+	differencing   bool
+	id, parentID   string
+	cid, parentCID string // of a VMDK; a CID changes when the disk is written
+}
+
+// firstName returns a file that the image names, or "".
+func (h header) firstName() string {
+	if len(h.extents) > 0 {
+		return h.extents[0].name.decoded
+	}
+	return h.backing.decoded
+}
+
+// readHeader reads the header of an image, and refuses what cannot become a disk. A file that is
+// declared to be raw is not probed.
+func readHeader(r *io.SectionReader, declared string) (h header, err error) {
+	start := make([]byte, 512)
+	n, err := r.ReadAt(start, 0)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return h, err
+	}
+	if n == 0 {
+		return h, fmt.Errorf("%w: it is empty", errBad)
+	}
+	whole := start // zeroes behind a short file
+	start = start[:n]
+	switch {
+	case declared == "raw" && !isText(start):
+		return header{format: "raw"}, nil
+	case declared == "raw": // a backing file such as /etc/shadow, refused below
+	case bytes.HasPrefix(start, []byte("QFI\xfb")):
+		return imageQcow2Header(r, whole)
+	case bytes.HasPrefix(start, []byte("QED\x00")):
+		return qedHeader(r, whole)
+	case bytes.HasPrefix(start, []byte("KDMV")):
+		return vmdkHeader(r, whole)
+	case bytes.HasPrefix(start, []byte("COWD")):
+		return header{format: "vmdk"}, nil
+	case vmdkStart.Match(start):
+		return vmdkDescriptor(r, 0, min(r.Size(), maxDescriptor), true)
+	case bytes.HasPrefix(start, []byte("vhdxfile")): // QEMU refuses one that has a parent
+		return header{format: "vhdx"}, nil
+	case binary.LittleEndian.Uint32(whole[0x40:]) == 0xbeda107f:
+		const differencing = 4
+		return header{
+			format: "vdi", differencing: binary.LittleEndian.Uint32(whole[0x4c:]) == differencing,
+			id: binaryUUID(whole[0x188:]), parentID: binaryUUID(whole[0x1a8:]),
+		}, nil
+	case bytes.HasPrefix(start, []byte(footer)):
+		return vhdHeader(r, whole)
+	}
+	if r.Size() >= footerSize {
+		end := make([]byte, footerSize)
+		if _, err := r.ReadAt(end, r.Size()-footerSize); err != nil && !errors.Is(err, io.EOF) {
+			return h, err
+		}
+		if bytes.HasPrefix(end, []byte(footer)) && declared != "raw" {
+			return vhdHeader(r, end)
+		}
+		if bytes.HasPrefix(end, []byte("koly\x00\x00\x00\x04")) {
+			return h, fmt.Errorf("%w: it is in format dmg: %s", errBad, convertIt)
+		}
+	}
+	if err := checkStart(start); err != nil {
+		return h, fmt.Errorf("%w: %w", errBad, err)
+	}
+	return header{format: "raw"}, nil
+}
+
+// binaryUUID returns the UUID at the start of data, or "" if it is all zeroes.
+func binaryUUID(data []byte) string { return strings.TrimRight(string(data[:16]), "\x00") }
+
+func imageQcow2Header(r io.ReaderAt, start []byte) (h header, err error) {
+	const externalData = 1 << 2
+	version := binary.BigEndian.Uint32(start[4:])
+	switch {
+	case version != 2 && version != 3:
+		return h, fmt.Errorf("%w: version %d of the format qcow2 is not known", errBad, version)
+	case binary.BigEndian.Uint32(start[32:]) != 0:
+		return h, fmt.Errorf("%w: it is encrypted, convert it to one that is not with \"qemu-img convert\" first", errBad)
+	case version == 3 && binary.BigEndian.Uint64(start[72:])&externalData != 0:
+		return h, fmt.Errorf("%w: its data is in another file, convert it with \"qemu-img convert\" first", errBad)
+	}
+	h.format = "qcow2"
+	at, length := binary.BigEndian.Uint64(start[8:]), binary.BigEndian.Uint32(start[16:])
+	if at == 0 || length == 0 {
+		return h, nil
+	}
+	if h.backing, err = backingName(r, at, length); err != nil {
+		return h, err
+	}
+	h.backingFormat, err = BackingFormat(io.NewSectionReader(r, 0, max(int64(at), 512)))
+	return h, err
+}
+
+func qedHeader(r io.ReaderAt, start []byte) (h header, err error) {
+	const hasBacking, rawBacking = 1 << 0, 1 << 2
+	features := binary.LittleEndian.Uint64(start[16:])
+	if h.format = "qed"; features&rawBacking != 0 {
+		h.backingFormat = "raw"
+	}
+	if features&hasBacking != 0 {
+		h.backing, err = backingName(r, uint64(binary.LittleEndian.Uint32(start[56:])), binary.LittleEndian.Uint32(start[60:]))
+	}
+	return h, err
+}
+
+func backingName(r io.ReaderAt, at uint64, length uint32) (name, error) {
+	if length == 0 || length > 1023 || at > 1<<21 {
+		return name{}, fmt.Errorf("%w: it is damaged: the name of the file it is based on has %d bytes", errBad, length)
+	}
+	data := make([]byte, length)
+	if _, err := r.ReadAt(data, int64(at)); err != nil {
+		return name{}, fmt.Errorf("%w: it is cut off: %w", errBad, err)
+	}
+	return name{string(data), string(data)}, nil
+}
+
+func vhdHeader(r io.ReaderAt, foot []byte) (header, error) {
+	const differencing = 4
+	h := header{format: "vpc", id: binaryUUID(foot[68:]), differencing: binary.BigEndian.Uint32(foot[60:]) == differencing}
+	if h.differencing {
+		dynamic := make([]byte, 56)
+		if _, err := r.ReadAt(dynamic, int64(binary.BigEndian.Uint64(foot[16:]))); err != nil {
+			return h, fmt.Errorf("%w: it is cut off: %w", errBad, err)
+		}
+		h.parentID = binaryUUID(dynamic[40:])
+	}
+	return h, nil
+}
+
+// checkStart refuses what only seems to be a raw disk, by its first sector.
+func checkStart(start []byte) error {
+	for _, p := range packed {
+		if int64(len(start)) > p.at && bytes.HasPrefix(start[p.at:], []byte(p.begin)) {
+			return fmt.Errorf("it is %s: %s", p.what, p.help)
+		}
+	}
+	if text := strings.ToLower(string(bytes.TrimSpace(start))); strings.HasPrefix(text, "<!doctype html") || strings.HasPrefix(text, "<html") {
+		return errors.New("it is a web page, such as a server sends instead of a file that it does not have")
+	}
+	if isText(start) {
+		return fmt.Errorf("it is text, which begins with %.40q: look for the image that belongs to it", start)
+	}
+	return nil
+}

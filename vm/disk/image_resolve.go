@@ -1,0 +1,144 @@
+package disk
+
+import (
+	"errors"
+	"fmt"
+	"io"
+)
+
+// ErrFetched means that an image from the network names another file.
+var ErrFetched = errors.New("an image from the network may not name other files")
+
+// maxChain limits the length of a backing chain.
+const maxChain = 64
+
+// Finder decides which files the names in an image lead to, and refuses those that it may not read.
+type Finder interface {
+	Extent(of File, name string) (File, error)
+	Backing(of File, name string) (File, error)
+}
+
+// Resolve finds every file that an image consists of by reading headers; it runs no program.
+// The format is "raw" for a file that must not be probed, because its guest may have written
+// anything. parents are the backing chain, nearest first, where a description and not the image
+// itself names it.
+func Resolve(file File, format string, parents []File, find Finder) (Source, error) {
+	source, _, err := resolve(file, format, parents, find, 0)
+	if err == nil && len(source.Extents) == 1 && source.Backing == nil {
+		if e := source.Extents[0]; e.InArchive() { // only a flat one can be
+			source = Source{File: e.File, Format: "raw"}
+			source.Offset, source.Size = e.Offset+e.Start*512, e.Sectors*512
+		}
+	}
+	return source, err
+}
+
+func resolve(file File, format string, parents []File, find Finder, depth int) (s Source, h header, err error) {
+	if depth > maxChain {
+		return s, h, fmt.Errorf("%w: it is based on itself, or on too many others", errBad)
+	}
+	err = file.Read(func(r *io.SectionReader) (err error) {
+		h, err = readHeader(r, format)
+		return err
+	})
+	if err != nil {
+		return s, h, err
+	}
+	if named := h.firstName(); named != "" && !file.InArchive() && Holds(file.Path) {
+		return s, h, fmt.Errorf("%w, and this one names %.200q; ask its publisher for a self-contained image", ErrFetched, named)
+	}
+	s = Source{File: file, Format: h.format}
+	if s.Extents, err = extents(file, h, find); err != nil {
+		return s, h, err
+	}
+	var below File
+	switch {
+	case len(parents) > 0 && (h.format == "raw" || h.format == "vhdx"):
+		return s, h, fmt.Errorf("%w: a %s image cannot be read as an overlay: remove the guest's snapshots first", errBad, h.format)
+	case len(parents) > 0:
+		below, parents = parents[0], parents[1:]
+	case h.backing.decoded != "":
+		if below, err = h.backing.find(file, find.Backing); err != nil {
+			return s, h, &backingError{err}
+		}
+	case h.differencing:
+		return s, h, fmt.Errorf("%w: it has only what differs from another image: import the guest's .vbox file, or merge the two first (in Hyper-V by \"Edit Disk\")", errBad)
+	default:
+		return s, h, nil
+	}
+	base, parent, err := resolve(below, h.backingFormat, parents, find, depth+1)
+	if nested := (*backingError)(nil); errors.As(err, &nested) {
+		return s, h, err
+	} else if err != nil {
+		return s, h, &backingError{fmt.Errorf("%s: %w", below.Path, err)}
+	}
+	differ := func(a, b string) bool { return a != "" && b != "" && a != b }
+	if h.format == parent.format && (differ(h.parentID, parent.id) || differ(h.parentCID, parent.cid)) {
+		return s, h, fmt.Errorf("%w: %s is not the parent of %s, or has changed since the snapshot", errBad, below.Path, file.Path)
+	}
+	s.Backing = &base
+	if h.format == "vmdk" {
+		err = errors.Join(describe(&s), describe(&base))
+	}
+	return s, h, err
+}
+
+// backingError is the failure of a file in a backing chain.
+type backingError struct{ cause error }
+
+func (e *backingError) Error() string {
+	return "it is based on a file that cannot be used: " + e.cause.Error()
+}
+
+func (e *backingError) Unwrap() error { return e.cause }
+
+var errInArchive = fmt.Errorf("%w: it is in several files: unpack the archive first, and import the directory", errBad)
+
+// describe gives a layer of a VMDK chain extents, so that media writes a descriptor for it.
+func describe(s *Source) error {
+	if s.Format != "vmdk" {
+		return fmt.Errorf("%w: %s is the parent of a VMDK, and no VMDK itself", errBad, s.Path)
+	}
+	if len(s.Extents) == 0 { // QEMU takes the size of a sparse extent from its header
+		s.Extents = []Extent{{File: s.File, Type: "SPARSE", Sectors: 1}}
+	}
+	if s.Extents[0].InArchive() {
+		return errInArchive
+	}
+	return nil
+}
+
+func extents(file File, h header, find Finder) (list []Extent, err error) {
+	for _, line := range h.extents {
+		e := Extent{Type: line.kind, Sectors: line.sectors, Start: line.start}
+		if e.File, err = line.name.find(file, find.Extent); err != nil {
+			return nil, fmt.Errorf("its data is in another file: %w", err)
+		}
+		switch needs := (e.Start + e.Sectors) * 512; {
+		case e.InArchive() && (len(h.extents) > 1 || e.Type != "FLAT"):
+			return nil, errInArchive
+		case e.Type != "FLAT":
+			if err := e.Read(checkSparseExtent); err != nil {
+				return nil, fmt.Errorf("extent %s: %w", e.Path, err)
+			}
+		case e.Size < needs:
+			return nil, fmt.Errorf("%w: it is damaged or incomplete: copy or download it again (%s has %d of %d bytes)", errBad, e.Path, e.Size, needs)
+		}
+		list = append(list, e)
+	}
+	return list, nil
+}
+
+// name is a file name in an image, in UTF-8 and as it is written there.
+type name struct{ decoded, written string }
+
+// find tries both, because copying from Windows may or may not have converted the file's name.
+func (n name) find(of File, find func(File, string) (File, error)) (File, error) {
+	file, err := find(of, n.decoded)
+	if err != nil && n.written != n.decoded {
+		if other, failed := find(of, n.written); failed == nil {
+			return other, nil
+		}
+	}
+	return file, err
+}

@@ -1,0 +1,123 @@
+package disk
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"vmctl/vm/parse"
+)
+
+// Limits of a VMDK descriptor: its bytes, and the extents of 16 TiB in files of 2 GiB.
+const (
+	maxDescriptor = 1 << 20
+	maxExtents    = 8192
+)
+
+var (
+	// vmdkExtent matches an extent line. Like QEMU it allows line breaks between the fields.
+	vmdkExtent  = regexp.MustCompile(`(?m)^[ \t]*(?:RW|RDONLY|NOACCESS)\s+([+-]?\d{1,20})\s+(\w{1,16})(?:\s*"([^"\r\n]*)"(?:[ \t]+(\d{1,20}))?)?`)
+	vmdkSetting = regexp.MustCompile(`(?m)^[ \t]*(CID|parentCID|createType|parentFileNameHint|ddb\.uuid\.image|ddb\.uuid\.parent)[ \t]*=[ \t]*"?([^"\r\n]*)`)
+	// vmdkStart matches a descriptor, whose first line that is no comment is its version.
+	vmdkStart = regexp.MustCompile(`\A\x{feff}?(?:# ?Disk Descriptor ?File|(?:[ \t]*(?:#.*)?\r?\n)*version=[123]\r?\n)`)
+)
+
+// extentLine is an extent as a descriptor names it.
+type extentLine struct {
+	name           name
+	kind           string
+	sectors, start int64
+}
+
+// vmdkHeader reads a sparse VMDK. One without a capacity is only a descriptor that names files.
+func vmdkHeader(r io.ReaderAt, start []byte) (h header, err error) {
+	capacity := binary.LittleEndian.Uint64(start[12:])
+	at, length := binary.LittleEndian.Uint64(start[28:]), binary.LittleEndian.Uint64(start[36:])
+	switch {
+	case at == 0 && capacity == 0:
+		return h, fmt.Errorf("%w: the disk in it has no size", errBad)
+	case at == 0:
+		return header{format: "vmdk"}, nil
+	case at > 1<<31:
+		return h, fmt.Errorf("%w: it is damaged", errBad)
+	case length == 0 || length > maxDescriptor/512:
+		length = maxDescriptor / 512
+	}
+	return vmdkDescriptor(r, int64(at)*512, int64(length)*512, capacity == 0)
+}
+
+// vmdkDescriptor reads a descriptor. Its extents count only if the data is external; a sparse
+// file names itself there.
+func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, err error) {
+	data := make([]byte, length)
+	n, err := r.ReadAt(data, at)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return h, err
+	}
+	data, _, _ = bytes.Cut(data[:n], []byte{0})
+	codePage := parse.VMwareCodePage(data)
+	decode := func(written string) name {
+		if decoded, err := parse.FromCodePage(codePage, []byte(written)); err == nil {
+			return name{string(decoded), written}
+		}
+		return name{written, written}
+	}
+	settings := map[string]string{}
+	for _, m := range vmdkSetting.FindAllSubmatch(data, 64) {
+		settings[string(m[1])] = string(m[2])
+	}
+	h = header{format: "vmdk", backing: decode(settings["parentFileNameHint"]), id: settings["ddb.uuid.image"]}
+	// VirtualBox links an overlay to its parent by UUID alone. An export is flat, whatever it says.
+	if parent := settings["ddb.uuid.parent"]; strings.Trim(parent, "0-") != "" && settings["createType"] != "streamOptimized" {
+		h.differencing, h.parentID = true, parent
+	}
+	cid := func(key string) string {
+		value, err := strconv.ParseUint(strings.TrimSpace(settings[key]), 16, 32)
+		if err != nil || value == 0xffffffff {
+			return ""
+		}
+		return strconv.FormatUint(value, 16)
+	}
+	h.cid, h.parentCID = cid("CID"), cid("parentCID")
+	if !external {
+		return h, nil
+	}
+	lines := vmdkExtent.FindAllSubmatch(data, maxExtents+1)
+	if len(lines) == 0 || len(lines) > maxExtents {
+		return h, fmt.Errorf("%w: its descriptor has no extent, or more than %d", errBad, maxExtents)
+	}
+	for _, m := range lines {
+		e := extentLine{name: decode(string(m[3])), kind: string(m[2])}
+		e.sectors, _ = strconv.ParseInt(string(m[1]), 10, 64) // saturates
+		e.start, _ = strconv.ParseInt(string(m[4]), 10, 64)
+		switch e.kind {
+		case "VMFS":
+			e.kind = "FLAT"
+		case "FLAT", "SPARSE", "VMFSSPARSE", "SESPARSE":
+		default: // QEMU would skip it, and shift all data behind it
+			return h, fmt.Errorf("%w: it has an extent of type %s, which is no file: clone the disk to an ordinary one first", errBad, e.kind)
+		}
+		if e.name.decoded == "" || e.sectors <= 0 || e.sectors > 1<<40 || e.start > 1<<40 {
+			return h, fmt.Errorf("%w: its descriptor is damaged: %.100q", errBad, m[0])
+		}
+		h.extents = append(h.extents, e)
+	}
+	return h, nil
+}
+
+// checkSparseExtent refuses an extent that is another descriptor, which QEMU would follow.
+func checkSparseExtent(r *io.SectionReader) error {
+	start := make([]byte, 20)
+	if _, err := r.ReadAt(start, 0); err != nil {
+		return fmt.Errorf("%w: it is cut off", errBad)
+	}
+	if bytes.HasPrefix(start, []byte("KDMV")) && binary.LittleEndian.Uint64(start[12:]) == 0 {
+		return fmt.Errorf("%w: it has no data, but names further files", errBad)
+	}
+	return nil
+}

@@ -1,0 +1,206 @@
+package disk
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"net/url"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// Library is a directory of images. Safe for concurrent use by one process.
+type Library struct {
+	Dir    string
+	Client *http.Client // nil: that of every program
+
+	mu   sync.Mutex
+	busy map[string]chan struct{} // closed when an image is let go of
+}
+
+// Entry is an image that is here.
+type Entry struct {
+	Name     string    `json:"name"` // as the server calls it
+	URL      string    `json:"url"`
+	Path     string    `json:"path"`
+	Checksum string    `json:"checksum,omitempty"` // of the file on the server, if it was checked
+	Fetched  time.Time `json:"fetched"`
+	Version  string    `json:"version,omitempty"` // the server's word for this content
+	Bytes    int64     `json:"bytes"`             // that it takes here
+}
+
+// ErrNone: there is no such image. ErrAsked: what was asked for cannot be fetched.
+var (
+	ErrNone  = errors.New("there is no such image")
+	ErrAsked = errors.New("wrong request")
+)
+
+const (
+	entryName = ".entry.json" // no image's name begins with a dot
+	partName  = ".part"       // of what the server has
+	partInfo  = ".part.json"
+)
+
+// libraryParse takes what can be fetched.
+func libraryParse(text string) (*url.URL, error) {
+	u, err := url.Parse(text)
+	if err != nil {
+		return nil, fmt.Errorf("%w: fetch an image: %w", ErrAsked, err)
+	}
+	if u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || strings.HasSuffix(u.Path, "/") || strings.HasPrefix(path.Base(u.Path), ".") {
+		return nil, fmt.Errorf("%w: fetch %s: give the https address of a file", ErrAsked, u.Redacted())
+	}
+	return u, nil
+}
+
+// dirOf is where what comes from an address is.
+func (l *Library) dirOf(u *url.URL) string {
+	sum := sha256.Sum256([]byte(u.String()))
+	return filepath.Join(l.Dir, hex.EncodeToString(sum[:8]))
+}
+
+// hold waits until nobody else works on an image.
+func (l *Library) hold(ctx context.Context, dir string) (release func(), err error) {
+	for {
+		l.mu.Lock()
+		other, taken := l.busy[dir]
+		if !taken {
+			mine := make(chan struct{})
+			if l.busy == nil {
+				l.busy = map[string]chan struct{}{}
+			}
+			l.busy[dir] = mine
+			l.mu.Unlock()
+			return func() {
+				l.mu.Lock()
+				defer l.mu.Unlock()
+				delete(l.busy, dir)
+				close(mine)
+			}, nil
+		}
+		l.mu.Unlock()
+		select {
+		case <-other:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+func readEntry(dir string) (e Entry, err error) {
+	data, err := os.ReadFile(filepath.Join(dir, entryName))
+	if err == nil {
+		err = json.Unmarshal(data, &e)
+	}
+	if err != nil {
+		return Entry{}, err
+	}
+	info, err := os.Stat(e.Path)
+	if err != nil {
+		return Entry{}, err
+	}
+	e.Bytes = info.Size()
+	return e, nil
+}
+
+func writeJSON(path string, value any) error {
+	data, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(path+".new", data, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(path+".new", path)
+}
+
+// List has the images that are here, by name.
+func (l *Library) List() (list []Entry, err error) {
+	dirs, err := os.ReadDir(l.Dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, d := range dirs {
+		if e, failed := readEntry(filepath.Join(l.Dir, d.Name())); failed == nil {
+			list = append(list, e)
+		}
+	}
+	slices.SortFunc(list, func(a, b Entry) int { return strings.Compare(a.Name+a.URL, b.Name+b.URL) })
+	return list, err
+}
+
+// Remove deletes the images of that name or address, and what there is of one that never was whole.
+func (l *Library) Remove(ctx context.Context, name string) error {
+	list, err := l.List()
+	if err != nil {
+		return err
+	}
+	var dirs []string
+	for _, e := range list {
+		if e.Name == name || e.URL == name {
+			dirs = append(dirs, filepath.Dir(e.Path))
+		}
+	}
+	if u, err := libraryParse(name); err == nil && len(dirs) == 0 {
+		if _, err := os.Stat(l.dirOf(u)); err == nil {
+			dirs = append(dirs, l.dirOf(u))
+		}
+	}
+	if len(dirs) == 0 {
+		return ErrNone
+	}
+	for _, dir := range dirs {
+		release, err := l.hold(ctx, dir)
+		if err != nil {
+			return err
+		}
+		err = os.RemoveAll(dir)
+		release()
+		if err != nil {
+			return fmt.Errorf("remove an image: %w", err)
+		}
+	}
+	return nil
+}
+
+// spared is what is left to guests, if it is not more than a twentieth of the file system.
+const spared = 5 << 30
+
+// room is how many bytes may be written to a directory.
+func room(dir string) (int64, error) {
+	free, total, err := Space(dir)
+	return free - min(spared, total/20), err
+}
+
+// bounded writes no more to a file than its file system can spare.
+type bounded struct {
+	*os.File
+	left int64 // before the first write
+}
+
+func newBounded(file *os.File) (*bounded, error) {
+	left, err := room(filepath.Dir(file.Name()))
+	return &bounded{file, left}, err
+}
+
+// Write measures the free space every time, because guests and other downloads write too.
+func (b *bounded) Write(data []byte) (int, error) {
+	left, err := room(filepath.Dir(b.Name()))
+	if err != nil {
+		return 0, err
+	}
+	if left < int64(len(data)) {
+		return 0, fmt.Errorf("%w: %s has no room for it: the guests need the rest", ErrReserve, filepath.Dir(filepath.Dir(b.Name())))
+	}
+	return b.File.Write(data)
+}

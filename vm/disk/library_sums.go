@@ -1,0 +1,131 @@
+package disk
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/sha512"
+	"encoding/hex"
+	"fmt"
+	"hash"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"path"
+	"strings"
+
+	"vmctl/vm/parse"
+)
+
+// checksum is what a file must have; none: sum is empty.
+type checksum struct {
+	kind string // sha256 or sha512
+	sum  string
+}
+
+func (c checksum) String() string {
+	if c.sum == "" {
+		return ""
+	}
+	return c.kind + ":" + c.sum
+}
+
+// parseSum reads sha256:HEX, sha512:HEX, or HEX alone.
+func parseSum(text string) (c checksum, err error) {
+	if text == "" {
+		return c, nil
+	}
+	kind, sum, named := strings.Cut(strings.ToLower(strings.TrimSpace(text)), ":")
+	if !named {
+		kind, sum = "", kind
+	}
+	data, err := hex.DecodeString(sum)
+	is := map[int]string{sha256.Size: "sha256", sha512.Size: "sha512"}[len(data)]
+	if err != nil || is == "" || named && kind != is {
+		return c, fmt.Errorf("%w: checksum %q is none: write sha256: or sha512: and its digits", ErrAsked, text)
+	}
+	return checksum{is, sum}, nil
+}
+
+// check compares a file with it.
+func (c checksum) check(path string) error {
+	if c.sum == "" {
+		return nil
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	var h hash.Hash = sha256.New()
+	if c.kind == "sha512" {
+		h = sha512.New()
+	}
+	if _, err := io.Copy(h, file); err != nil {
+		return err
+	}
+	if got := hex.EncodeToString(h.Sum(nil)); got != c.sum {
+		return fmt.Errorf("what has come is not what it should be: its %s is %s, not %s", c.kind, got, c.sum)
+	}
+	return nil
+}
+
+// published is the checksum that the server has of a file, in one of the lists that stand beside it.
+func (l *Library) published(ctx context.Context, u *url.URL) (c checksum, err error) {
+	name := path.Base(u.Path)
+	for _, list := range []string{"SHA512SUMS", "SHA256SUMS", name + ".sha256", name + ".sha512", "CHECKSUM"} {
+		beside := *u
+		beside.Path, beside.RawPath, beside.RawQuery = path.Join(path.Dir(u.Path), list), "", ""
+		sums, err := l.read(ctx, &beside)
+		if err != nil {
+			return c, err
+		}
+		if c = find(sums, name); c.sum != "" {
+			return c, nil
+		}
+	}
+	return c, nil
+}
+
+// read is a small file of the server; empty: it has none.
+func (l *Library) read(ctx context.Context, u *url.URL) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, libraryPatience)
+	defer cancel()
+	answer, err := l.do(ctx, http.MethodGet, u, nil)
+	if err != nil {
+		return "", fmt.Errorf("look for its checksum: %w", err)
+	}
+	defer answer.Body.Close()
+	if answer.StatusCode >= 500 {
+		return "", fmt.Errorf("look for its checksum in %s: the server answers %s", path.Base(u.Path), answer.Status)
+	}
+	if answer.StatusCode != http.StatusOK {
+		return "", nil
+	}
+	data, err := io.ReadAll(io.LimitReader(answer.Body, longestList))
+	if err != nil {
+		return "", fmt.Errorf("look for its checksum in %s: %w", path.Base(u.Path), err)
+	}
+	return string(parse.UTF8(data)), nil
+}
+
+// find reads "SUM  name", "SUM *name" and "SHA256 (name) = SUM"; a list of one file may have the
+// sum alone.
+func find(list, name string) (c checksum) {
+	for line := range strings.Lines(list) {
+		words := strings.Fields(line)
+		var sum string
+		switch {
+		case len(words) == 2 && path.Base(strings.TrimPrefix(words[1], "*")) == name:
+			sum = words[0]
+		case len(words) == 4 && words[1] == "("+name+")" && words[2] == "=":
+			sum = words[3]
+		case len(words) == 1 && strings.Count(strings.TrimSpace(list), "\n") == 0:
+			sum = words[0]
+		}
+		if c, err := parseSum(sum); err == nil && c.sum != "" {
+			return c
+		}
+	}
+	return c
+}

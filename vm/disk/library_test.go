@@ -1,0 +1,237 @@
+package disk
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// site is a server of images, on loopback.
+type site struct {
+	*httptest.Server
+	mu     sync.Mutex
+	files  map[string][]byte
+	breaks int // bytes after which an answer breaks off; 0: none does
+	asked  []string
+}
+
+func newSite(t *testing.T) *site {
+	s := &site{files: map[string][]byte{}}
+	s.Server = httptest.NewServer(s)
+	t.Cleanup(s.Close)
+	return s
+}
+
+func (s *site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	s.mu.Lock()
+	content, ok := s.files[strings.TrimPrefix(r.URL.Path, "/d/")]
+	breaks := s.breaks
+	s.asked = append(s.asked, strings.TrimSpace(r.Method+" "+filepath.Base(r.URL.Path)+" "+r.Header.Get("Range")))
+	s.mu.Unlock()
+	if !ok {
+		http.NotFound(w, r)
+		return
+	}
+	w.Header().Set("ETag", fmt.Sprintf(`"%x"`, sha256.Sum256(content)))
+	if breaks > 0 && r.Method == http.MethodGet {
+		w = &breaking{w, breaks}
+	}
+	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content))
+}
+
+// put has the site have a file, and publish its checksum unless it is not to.
+func (s *site) put(name string, content []byte, sums bool) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.files[name] = content
+	if sums {
+		s.files["SHA256SUMS"] = fmt.Appendf(nil, "%x  other\n%x *%s\n", sha256.Sum256(nil), sha256.Sum256(content), name)
+	}
+	return s.URL + "/d/" + name
+}
+
+// gets are the requests for a file's content since the last call.
+func (s *site) gets(name string) (list []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, line := range s.asked {
+		if strings.HasPrefix(line, "GET "+name) {
+			list = append(list, line)
+		}
+	}
+	s.asked = nil
+	return list
+}
+
+type breaking struct {
+	http.ResponseWriter
+	left int
+}
+
+func (b *breaking) Write(data []byte) (int, error) {
+	if len(data) <= b.left {
+		b.left -= len(data)
+		return b.ResponseWriter.Write(data)
+	}
+	_, _ = b.ResponseWriter.Write(data[:b.left])
+	_ = http.NewResponseController(b.ResponseWriter).Flush()
+	panic(http.ErrAbortHandler)
+}
+
+func noise(size int) []byte {
+	data := make([]byte, size)
+	_, _ = rand.NewChaCha8([32]byte{1}).Read(data)
+	return data
+}
+
+func (l *Library) must(t *testing.T, url, checksum string, want []byte) Entry {
+	t.Helper()
+	e, err := l.Fetch(t.Context(), url, checksum, func(Progress) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(e.Path); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("%s has %d bytes, not the %d of the image, %v", e.Path, len(got), len(want), err)
+	}
+	return e
+}
+
+// TestGoesOnAfterBreaks: of a link that breaks again and again nothing is fetched twice, and the
+// next guest fetches nothing.
+func TestGoesOnAfterBreaks(t *testing.T) {
+	s, l, image := newSite(t), &Library{Dir: t.TempDir()}, noise(3<<20)
+	url := s.put("a.raw", image, true)
+	s.breaks = 1<<20 + 1
+	e := l.must(t, url, "", image)
+	gets := s.gets("a.raw")
+	if len(gets) != 3 || gets[0] != "GET a.raw" || gets[1] == gets[2] || !strings.HasPrefix(gets[2], "GET a.raw bytes=") {
+		t.Errorf("asked for %q", gets)
+	}
+	if want := fmt.Sprintf("sha256:%x", sha256.Sum256(image)); e.Checksum != want || e.Name != "a.raw" {
+		t.Errorf("%+v", e)
+	}
+	l.must(t, url, "", image)
+	l.must(t, url, e.Checksum, image)
+	if gets := s.gets("a.raw"); len(gets) != 0 {
+		t.Errorf("what is here was asked for: %q", gets)
+	}
+	s.Close()
+	l.must(t, url, "", image) // nobody says that it has changed
+	if list, err := l.List(); err != nil || len(list) != 1 || list[0].URL != url || list[0].Bytes != int64(len(image)) {
+		t.Errorf("kept are %+v, %v", list, err)
+	}
+	if err := errors.Join(l.Remove(t.Context(), "a.raw")); err != nil || !errors.Is(l.Remove(t.Context(), "a.raw"), ErrNone) {
+		t.Errorf("removed: %v", err)
+	}
+}
+
+// TestGoesOnAfterItsEnd: who is interrupted goes on there the next time, unless the file has changed.
+func TestGoesOnAfterItsEnd(t *testing.T) {
+	for _, changes := range []bool{false, true} {
+		s, dir, image := newSite(t), t.TempDir(), noise(3<<20)
+		url := s.put("a.raw", image, true)
+		s.breaks = 1 << 20
+		ctx, cancel := context.WithCancel(t.Context())
+		if _, err := (&Library{Dir: dir}).Fetch(ctx, url, "", func(Progress) { cancel() }); !errors.Is(err, context.Canceled) {
+			t.Fatalf("interrupted: %v", err)
+		}
+		s.gets("")
+		s.breaks = 0
+		if changes {
+			image = noise(2 << 20)[1:]
+			s.put("a.raw", image, true)
+		}
+		(&Library{Dir: dir}).must(t, url, "", image)
+		if gets := s.gets("a.raw"); len(gets) != 1 || !strings.Contains(gets[0], "bytes=") {
+			t.Errorf("changed %t: asked for %q", changes, gets)
+		}
+	}
+}
+
+func TestOnlyWhatItShouldBe(t *testing.T) {
+	s, l, image := newSite(t), &Library{Dir: t.TempDir()}, noise(1<<20)
+	url := s.put("a.raw", image, true)
+	s.files["a.raw"] = append(noise(1<<20-1), 0)
+	wrong := s.files["a.raw"]
+	if _, err := l.Fetch(t.Context(), url, "", func(Progress) {}); err == nil || !strings.Contains(err.Error(), "is not what it should be") {
+		t.Errorf("another file: %v", err)
+	}
+	if list, _ := l.List(); len(list) != 0 {
+		t.Errorf("kept are %+v", list)
+	}
+	l.must(t, url, fmt.Sprintf("%x", sha256.Sum256(wrong)), wrong) // its user's word
+	s.put("b.raw", image, false)
+	if e := l.must(t, s.URL+"/d/b.raw", "", image); e.Checksum != "" {
+		t.Errorf("nothing is published, and it was compared with %s", e.Checksum)
+	}
+	for from, want := range map[string]string{
+		s.URL + "/d/none": "404", s.URL + "/": "give the https address", "file:///etc/passwd": "give the https address",
+		s.URL + "/d/..": "give the https address", "ftp://127.0.0.1/x": "give the https address",
+	} {
+		if _, err := l.Fetch(t.Context(), from, "", func(Progress) {}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v", from, err)
+		}
+	}
+	if _, err := l.Fetch(t.Context(), url, "md5:00", func(Progress) {}); err == nil || !strings.Contains(err.Error(), "write sha256:") {
+		t.Errorf("a checksum of another kind: %v", err)
+	}
+}
+
+func TestUnpacks(t *testing.T) {
+	s, l := newSite(t), &Library{Dir: t.TempDir()}
+	image := append(append(noise(100_000), make([]byte, 4<<20)...), noise(70_000)...)
+	image = append(image, make([]byte, 1000)...)
+	var gz, zst bytes.Buffer
+	packer := gzip.NewWriter(&gz)
+	_, err := packer.Write(image)
+	other, failed := zstd.NewWriter(&zst)
+	if err = errors.Join(err, packer.Close(), failed); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := other.Write(image); errors.Join(err, other.Close()) != nil {
+		t.Fatal(err)
+	}
+	packed := map[string][]byte{"a.raw.gz": gz.Bytes(), "a.raw.zst": zst.Bytes()}
+	cmd := exec.Command("xz", "-0", "--stdout")
+	cmd.Stdin = bytes.NewReader(image)
+	if packed["a.raw.xz"], err = cmd.Output(); err != nil {
+		t.Fatal(err)
+	}
+	for name, content := range packed {
+		if e := l.must(t, s.put(name, content, true), "", image); filepath.Base(e.Path) != "a.raw" {
+			t.Errorf("%s is in %s", name, e.Path)
+		}
+		broken := "broken." + name
+		if _, err := l.Fetch(t.Context(), s.put(broken, content[:len(content)-20], false), "", func(Progress) {}); err == nil || !strings.Contains(err.Error(), "unpack it") {
+			t.Errorf("%s, cut off: %v", name, err)
+		}
+	}
+}
+
+func TestFind(t *testing.T) {
+	sum := strings.Repeat("ab", 32)
+	for list, want := range map[string]string{
+		sum + "  a.raw\n": "sha256:" + sum, sum + " *./a.raw\n": "sha256:" + sum, "# x\nSHA256 (a.raw) = " + sum + "\n": "sha256:" + sum,
+		sum + "\n": "sha256:" + sum, sum + "  b.raw\n": "", "<html>a.raw</html>": "", strings.Repeat("ab", 64) + "  a.raw": "sha512:" + strings.Repeat("ab", 64),
+		"abcd  a.raw\n": "",
+	} {
+		if got := find(list, "a.raw").String(); got != want {
+			t.Errorf("%q: %q", list, got)
+		}
+	}
+}

@@ -1,0 +1,151 @@
+package disk
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// packings are how images are packed: what such a file begins with and ends in its name.
+var packings = []struct {
+	begin, end string
+	open       func(context.Context, *os.File) (io.ReadCloser, error)
+}{
+	{"\x1f\x8b\x08", ".gz", func(_ context.Context, f *os.File) (io.ReadCloser, error) { return gzip.NewReader(f) }},
+	{"\x28\xb5\x2f\xfd", ".zst", func(_ context.Context, f *os.File) (io.ReadCloser, error) {
+		decoder, err := zstd.NewReader(f, zstd.WithDecoderMaxMemory(1<<30))
+		if err != nil {
+			return nil, err
+		}
+		return decoder.IOReadCloser(), nil
+	}},
+	{"\xfd7zXZ\x00", ".xz", openXZ},
+}
+
+// unpack makes the image of what was fetched, in the same directory, and removes that.
+func unpack(ctx context.Context, file, dir, name string) (path string, err error) {
+	in, err := os.Open(file)
+	if err != nil {
+		return "", err
+	}
+	defer in.Close()
+	begin := make([]byte, 6)
+	if _, err := io.ReadFull(in, begin); err != nil {
+		return "", errors.Join(errors.New("it is no image: it has less than 6 bytes"), os.Remove(file))
+	}
+	if _, err := in.Seek(0, io.SeekStart); err != nil {
+		return "", err
+	}
+	for _, p := range packings {
+		if !bytes.HasPrefix(begin, []byte(p.begin)) {
+			continue
+		}
+		path = filepath.Join(dir, strings.TrimSuffix(name, p.end))
+		content, err := p.open(ctx, in)
+		if err == nil {
+			err = errors.Join(write(ctx, content, path), content.Close())
+		}
+		if err != nil {
+			return "", errors.Join(fmt.Errorf("unpack it: %w", err), os.RemoveAll(path+".new"), os.Remove(file))
+		}
+		return path, os.Remove(file)
+	}
+	path = filepath.Join(dir, name)
+	return path, os.Rename(file, path)
+}
+
+// write writes a file, whole and durable or not at all. Where it has only zeroes it takes no room.
+func write(ctx context.Context, content io.Reader, path string) (err error) {
+	file, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, file.Close()) }()
+	out, err := newBounded(file)
+	if err != nil {
+		return err
+	}
+	block, zeroes := make([]byte, 64<<10), make([]byte, 64<<10)
+	for size := int64(0); ; {
+		n, err := fill(content, block)
+		if n > 0 && bytes.Equal(block[:n], zeroes[:n]) {
+			if _, err := file.Seek(int64(n), io.SeekCurrent); err != nil {
+				return err
+			}
+		} else if n > 0 {
+			if _, err := out.Write(block[:n]); err != nil {
+				return err
+			}
+		}
+		size += int64(n)
+		if err == io.EOF { // any other end is too early
+			if err := errors.Join(file.Truncate(size), file.Sync()); err != nil {
+				return err
+			}
+			return os.Rename(path+".new", path)
+		}
+		if err = errors.Join(err, ctx.Err()); err != nil {
+			return err
+		}
+	}
+}
+
+// fill reads until a block is full or there is an error.
+func fill(from io.Reader, block []byte) (n int, err error) {
+	for n < len(block) && err == nil {
+		var more int
+		more, err = from.Read(block[n:])
+		n += more
+	}
+	return n, err
+}
+
+// openXZ has xz unpack a file.
+func openXZ(ctx context.Context, file *os.File) (io.ReadCloser, error) {
+	program, err := exec.LookPath("xz")
+	if err != nil {
+		return nil, fmt.Errorf("%w: install package xz-utils", err)
+	}
+	cmd := exec.CommandContext(ctx, program, "--decompress", "--stdout", "--memlimit-decompress=1GiB")
+	var said bytes.Buffer
+	cmd.Stdin, cmd.Stderr = file, &said
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &xz{ReadCloser: out, cmd: cmd, said: &said}, nil
+}
+
+type xz struct {
+	io.ReadCloser
+	cmd  *exec.Cmd
+	said *bytes.Buffer
+	// ended is set once all output was read. Before that xz dies of the closed pipe, which is no news.
+	ended bool
+}
+
+func (x *xz) Read(p []byte) (int, error) {
+	n, err := x.ReadCloser.Read(p)
+	x.ended = err != nil
+	return n, err
+}
+
+func (x *xz) Close() error {
+	_ = x.ReadCloser.Close() // else xz would wait forever to write what nobody reads
+	if err := x.cmd.Wait(); err != nil && x.ended {
+		return fmt.Errorf("xz: %w: %s", err, strings.TrimSpace(x.said.String()))
+	}
+	return nil
+}

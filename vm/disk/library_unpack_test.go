@@ -1,0 +1,20 @@
+package disk
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/iotest"
+)
+
+// TestEndsInZeroes, as every tar does.
+func TestEndsInZeroes(t *testing.T) {
+	path, content := filepath.Join(t.TempDir(), "image"), append([]byte{1}, make([]byte, 100<<10)...)
+	if err := write(t.Context(), iotest.DataErrReader(bytes.NewReader(content)), path); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(path); !bytes.Equal(got, content) {
+		t.Errorf("%d bytes, %v", len(got), err)
+	}
+}

@@ -1,0 +1,203 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+var (
+	errNoDevice   = errors.New("not a disk that can be written to")
+	mediaErrInUse = errors.New("it is in use")
+)
+
+// mediaBlanks are how the kernel writes those in a path.
+var mediaBlanks = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`)
+
+// Device is a disk of this host.
+type Device struct {
+	Path     string // as it is called in /dev
+	Name     string // vendor and model, for people
+	Serial   string
+	Size     int64
+	Contents []string // what is on it, a line each
+	file     *os.File
+}
+
+// OpenDevice takes a disk that nobody uses: the kernel lets nobody else mount it, swap to it or
+// build on it until it is closed.
+func OpenDevice(ctx context.Context, path string) (d *Device, err error) {
+	real, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return nil, err
+	}
+	var stat unix.Stat_t
+	if err := unix.Stat(real, &stat); err != nil {
+		return nil, fmt.Errorf("look at %s: %w", real, err)
+	}
+	if stat.Mode&unix.S_IFMT != unix.S_IFBLK {
+		return nil, fmt.Errorf("%w: %s is no block device", errNoDevice, path)
+	}
+	number := fmt.Sprintf("%d:%d", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))
+	system, err := filepath.EvalSymlinks("/sys/dev/block/" + number)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errNoDevice, err)
+	}
+	said := func(name string) string {
+		text, _ := os.ReadFile(filepath.Join(system, name))
+		return strings.TrimSpace(string(text))
+	}
+	if said("partition") != "" {
+		return nil, fmt.Errorf("%w: %s is a partition: name its disk, such as /dev/%s", errNoDevice, path, filepath.Base(filepath.Dir(system)))
+	}
+	if said("ro") == "1" {
+		return nil, fmt.Errorf("%w: %s is read-only", errNoDevice, path)
+	}
+	if sector := said("queue/logical_block_size"); sector != "" && sector != "512" {
+		return nil, fmt.Errorf("%w: %s has sectors of %s bytes, and a guest's partitions are found only with 512", errNoDevice, path, sector)
+	}
+	if users := deviceUsers(system); len(users) > 0 {
+		return nil, fmt.Errorf("%w: %s", mediaErrInUse, strings.Join(users, ", "))
+	}
+	file, err := os.OpenFile(real, os.O_RDWR|unix.O_EXCL, 0)
+	if errors.Is(err, unix.EBUSY) {
+		return nil, fmt.Errorf("%w, as the kernel says", mediaErrInUse)
+	}
+	if err != nil {
+		return nil, err
+	}
+	d = &Device{Path: real, Name: strings.TrimSpace(said("device/vendor") + " " + said("device/model")), Serial: said("device/serial"), file: file}
+	if backing := said("loop/backing_file"); backing != "" {
+		d.Name = "loop device of " + backing
+	}
+	if d.Size, err = file.Seek(0, io.SeekEnd); err != nil || d.Size == 0 {
+		return nil, errors.Join(fmt.Errorf("%w: %s has no size: is a medium in it?", errNoDevice, path), err, file.Close())
+	}
+	d.Contents = contentsOf(ctx, real, system)
+	return d, nil
+}
+
+// partitionsOf are the names of a disk's partitions.
+func partitionsOf(system string) (names []string) {
+	found, _ := filepath.Glob(filepath.Join(system, "*", "partition"))
+	for _, path := range found {
+		names = append(names, filepath.Base(filepath.Dir(path)))
+	}
+	slices.Sort(names)
+	return names
+}
+
+// deviceUsers says what has a disk, or a partition of it: mounts, swap, and what is built on it, as
+// md, lvm and dm do.
+func deviceUsers(system string) (users []string) {
+	numbers := map[string]string{}
+	for _, dir := range append([]string{"."}, partitionsOf(system)...) {
+		name := filepath.Base(filepath.Join(system, dir))
+		if text, err := os.ReadFile(filepath.Join(system, dir, "dev")); err == nil {
+			numbers[strings.TrimSpace(string(text))] = name
+		}
+		holders, _ := os.ReadDir(filepath.Join(system, dir, "holders"))
+		for _, holder := range holders {
+			what, _ := os.ReadFile(filepath.Join(system, dir, "holders", holder.Name(), "dm", "name"))
+			users = append(users, strings.TrimSpace(fmt.Sprintf("%s belongs to %s %s", name, holder.Name(), strings.TrimSpace(string(what)))))
+		}
+	}
+	mounts, _ := os.ReadFile("/proc/self/mountinfo")
+	for line := range strings.Lines(string(mounts)) {
+		if words := strings.Fields(line); len(words) > 4 && numbers[words[2]] != "" {
+			users = append(users, fmt.Sprintf("%s is mounted on %s", numbers[words[2]], mediaBlanks.Replace(words[4])))
+		}
+	}
+	swaps, _ := os.ReadFile("/proc/swaps")
+	for line := range strings.Lines(string(swaps)) {
+		path, _, _ := strings.Cut(line, " ")
+		var stat unix.Stat_t
+		if !strings.HasPrefix(path, "/") || unix.Stat(path, &stat) != nil || stat.Mode&unix.S_IFMT != unix.S_IFBLK {
+			continue
+		}
+		if name := numbers[fmt.Sprintf("%d:%d", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))]; name != "" {
+			users = append(users, name+" is swap space")
+		}
+	}
+	return users
+}
+
+// contentsOf says for people what is on a disk.
+func contentsOf(ctx context.Context, path, system string) (lines []string) {
+	kind := func(path string) string {
+		out, _ := exec.CommandContext(ctx, "blkid", "-p", "-o", "export", path).Output() // 2: nothing is known
+		values := map[string]string{}
+		for line := range strings.Lines(string(out)) {
+			key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+			values[key] = value
+		}
+		text := strings.TrimSpace(values["TYPE"] + " " + values["PTTYPE"])
+		if label := values["LABEL"]; label != "" {
+			text += fmt.Sprintf(" %q", label)
+		}
+		return text
+	}
+	if all := kind(path); all != "" {
+		lines = append(lines, all)
+	}
+	for _, name := range partitionsOf(system) {
+		text, _ := os.ReadFile(filepath.Join(system, name, "size"))
+		sectors, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
+		lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s: %d MiB %s", name, sectors>>11, kind(filepath.Join(filepath.Dir(path), name)))))
+	}
+	return lines
+}
+
+// Close lets others have the disk, and has the kernel look for its new partitions.
+func (d *Device) Close() error {
+	_ = unix.IoctlSetInt(int(d.file.Fd()), unix.BLKRRPART, 0) // not every one can have some
+	return d.file.Close()
+}
+
+// WriteAt implements io.WriterAt.
+func (d *Device) WriteAt(p []byte, off int64) (int, error) { return d.file.WriteAt(p, off) }
+
+// Sync makes what was written durable.
+func (d *Device) Sync() error { return d.file.Sync() }
+
+// Zero has a part of the disk be zeroes.
+func (d *Device) Zero(from, end int64) error {
+	const step = 1 << 30
+	zeroes := []byte(nil)
+	for from < end {
+		length := min(step-from%step, end-from)
+		if zeroes == nil && blockZero(d.file, from, length) == nil {
+			from += length
+			continue
+		}
+		if zeroes == nil {
+			zeroes = make([]byte, 1<<20)
+		}
+		n, err := d.file.WriteAt(zeroes[:min(int64(len(zeroes)), end-from)], from)
+		if err != nil {
+			return err
+		}
+		from += int64(n)
+	}
+	return nil
+}
+
+// blockZero has the device do it, which writes nothing where it can say so.
+func blockZero(file *os.File, from, length int64) error {
+	part := [2]uint64{uint64(from), uint64(length)}
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, file.Fd(), unix.BLKZEROOUT, uintptr(unsafe.Pointer(&part)))
+	if errno != 0 {
+		return errno
+	}
+	return nil
+}

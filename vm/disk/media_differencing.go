@@ -1,0 +1,195 @@
+package disk
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// VirtualBox keeps what a guest writes after a snapshot in a differencing VDI or VHD.
+// QEMU reads neither, so they are applied here to a copy of their base.
+
+// differencing reports whether the top layer of s is such an image.
+func (s Source) differencing() bool {
+	return s.Backing != nil && (s.Format == "vdi" || s.Format == "vpc")
+}
+
+// run is a range of the disk that a differencing image replaces.
+type run struct {
+	to, length int64
+	from       int64 // offset in the image, or zeroed
+}
+
+const zeroed = -1
+
+// Limits of a differencing image: the sizes of a block, and 64 TiB in blocks of 1 MiB.
+const (
+	minBlock, maxBlock = 512, 256 << 20
+	maxBlocks          = 1 << 26
+)
+
+// walk calls visit for each run of a differencing image, and returns the size of its disk.
+func walk(ctx context.Context, format string, r *io.SectionReader, visit func(run) error) (size int64, err error) {
+	checked := func(one run) error {
+		if one.from != zeroed && one.from+one.length > r.Size() {
+			return errDamaged
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		return visit(one)
+	}
+	if format == "vdi" {
+		size, err = walkVDI(r, checked)
+	} else {
+		size, err = walkVHD(r, checked)
+	}
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		err = errDamaged
+	}
+	return size, err
+}
+
+// blockTable calls visit with each block of a disk that the table at an offset has an entry for.
+func blockTable(r *io.SectionReader, order binary.ByteOrder, at, entries, block, size int64, visit func(entry uint32, to, length int64) error) error {
+	if at < 0 || at > r.Size() || block < minBlock || block > maxBlock || block%512 != 0 || size <= 0 || size > entries*block || size/block > maxBlocks {
+		return errDamaged
+	}
+	table := bufio.NewReader(io.NewSectionReader(r, at, entries*4))
+	entry, allocated := make([]byte, 4), int64(0)
+	for to := int64(0); to < size; to += block {
+		if _, err := io.ReadFull(table, entry); err != nil {
+			return err
+		}
+		const free, zero = 0xffffffff, 0xfffffffe
+		value, length := order.Uint32(entry), min(block, size-to)
+		if value == free {
+			continue
+		}
+		if value != zero {
+			allocated += length
+		}
+		if allocated > r.Size() { // blocks overlap, so a small file would make much work
+			return errDamaged
+		}
+		if err := visit(value, to, length); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func walkVDI(r *io.SectionReader, visit func(run) error) (int64, error) {
+	header := make([]byte, 0x200)
+	if _, err := r.ReadAt(header, 0); err != nil {
+		return 0, err
+	}
+	word := func(at int) int64 { return int64(binary.LittleEndian.Uint32(header[at:])) }
+	table, data, block, extra, entries := word(0x154), word(0x158), word(0x178), word(0x17c), word(0x180)
+	size := int64(binary.LittleEndian.Uint64(header[0x170:]))
+	if extra > maxBlock {
+		return 0, errDamaged
+	}
+	return size, blockTable(r, binary.LittleEndian, table, entries, block, size, func(entry uint32, to, length int64) error {
+		if entry == 0xfffffffe {
+			return visit(run{to, length, zeroed})
+		}
+		return visit(run{to, length, data + int64(entry)*(block+extra) + extra})
+	})
+}
+
+func walkVHD(r *io.SectionReader, visit func(run) error) (int64, error) {
+	footer, header := make([]byte, 512), make([]byte, 64)
+	if _, err := r.ReadAt(footer, 0); err != nil {
+		return 0, err
+	}
+	if _, err := r.ReadAt(header, int64(binary.BigEndian.Uint64(footer[16:]))); err != nil || !bytes.HasPrefix(header, []byte("cxsparse")) {
+		return 0, errDamaged
+	}
+	size, table := int64(binary.BigEndian.Uint64(footer[48:])), int64(binary.BigEndian.Uint64(header[16:]))
+	entries, block := int64(binary.BigEndian.Uint32(header[28:])), int64(binary.BigEndian.Uint32(header[32:]))
+	// A block begins with a bitmap of the sectors that it has, padded to whole sectors.
+	bitmap := make([]byte, (min(block, maxBlock)/512+4095)/4096*512)
+	has := func(at int64) bool { return bitmap[at/512/8]&(0x80>>(at/512%8)) != 0 }
+	return size, blockTable(r, binary.BigEndian, table, entries, block, size, func(entry uint32, to, length int64) error {
+		if _, err := r.ReadAt(bitmap, int64(entry)*512); err != nil {
+			return err
+		}
+		for at := int64(0); at < length; at += 512 {
+			begin := at
+			for at < length && has(at) {
+				at += 512
+			}
+			if at == begin {
+				continue
+			}
+			if err := visit(run{to + begin, min(at, length) - begin, int64(entry)*512 + int64(len(bitmap)) + begin}); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// examineDifferencing checks a differencing image, and adds it to what its base has.
+func examineDifferencing(ctx context.Context, s Source, base MediaImage) (image MediaImage, err error) {
+	image.Data = base.Data
+	err = s.Read(func(r *io.SectionReader) (err error) {
+		image.Size, err = walk(ctx, s.Format, r, func(one run) error {
+			if one.from != zeroed {
+				image.Data += one.length
+			}
+			return nil
+		})
+		return err
+	})
+	if err != nil {
+		return image, fmt.Errorf("%s: %w", s.Path, err)
+	}
+	image.Size = max(image.Size, base.Size)
+	image.Data = min(image.Data, image.Size)
+	return image, nil
+}
+
+// apply writes a differencing image over the raw copy of its base.
+func apply(ctx context.Context, s Source, path string) (err error) {
+	target, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, target.Close()) }()
+	buffer, zeroes := make([]byte, 1<<20), make([]byte, 1<<20)
+	return s.Read(func(r *io.SectionReader) error {
+		_, err := walk(ctx, s.Format, r, func(one run) error {
+			for done := int64(0); done < one.length; done += int64(len(buffer)) {
+				length := min(int64(len(buffer)), one.length-done)
+				part := zeroes[:length]
+				if one.from != zeroed {
+					part = buffer[:length]
+					if _, err := r.ReadAt(part, one.from+done); err != nil {
+						return err
+					}
+				}
+				const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
+				if bytes.Equal(part, zeroes[:length]) && unix.Fallocate(int(target.Fd()), punch, one.to+done, length) == nil {
+					continue
+				}
+				if err := CheckReserve(path, length); err != nil {
+					return err
+				}
+				if _, err := target.WriteAt(part, one.to+done); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		return err
+	})
+}

@@ -1,0 +1,284 @@
+package disk
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"golang.org/x/sys/unix"
+)
+
+// errDamaged means that an image refers to data that the file does not have.
+var errDamaged = errors.New("it is damaged or incomplete: copy or download it again")
+
+// cannotCheck is how qemu-img check ends for formats, and kinds of them, it cannot check.
+const cannotCheck = 63
+
+// MediaTool is qemu-img. The zero value finds it in $PATH.
+type MediaTool struct {
+	Path string // program; empty is "qemu-img"
+}
+
+// MediaImage is what qemu-img finds in a Source.
+type MediaImage struct {
+	Size int64 // bytes of the disk in it
+	Data int64 // bytes that a sparse copy of it takes, about
+}
+
+// Limits of qemu-img's address space: a good image needs a tenth of maxMemory, and each layer of
+// a backing chain has caches of its own.
+const (
+	maxMemory      = 1 << 30
+	memoryPerLayer = 64 << 20
+)
+
+// Opening an image may take openTimeout. Checking and measuring it read all of its metadata, and
+// get a second more for each GiB of its disk, up to maxScan.
+const (
+	openTimeout = 30 * time.Second
+	maxScan     = 4 * time.Hour
+)
+
+// scanContext limits a look at the metadata of a disk of so many bytes.
+func scanContext(ctx context.Context, size int64) (context.Context, context.CancelFunc) {
+	seconds := min(size>>30, int64(maxScan/time.Second))
+	return context.WithTimeoutCause(ctx, openTimeout+time.Duration(seconds)*time.Second, errors.New("it takes too long to look at it"))
+}
+
+// sourceArgument stands for the image among the arguments of confined.
+const sourceArgument = "SOURCE"
+
+// confined runs qemu-img on an untrusted image, or on none, with a limit on its memory. It ends
+// with ctx.
+func (t MediaTool) confined(ctx context.Context, s *Source, stdout io.Writer, args ...string) (code int, err error) {
+	g, most := &graph{}, uint64(maxMemory)
+	if s != nil {
+		if g, err = openGraph(*s); err != nil {
+			return -1, err
+		}
+		defer g.close()
+		args[slices.Index(args, sourceArgument)] = g.name
+		for layer := s.Backing; layer != nil; layer = layer.Backing {
+			most += memoryPerLayer
+		}
+	}
+	program := t.Path
+	if program == "" {
+		program = "qemu-img"
+	}
+	var stderr bytes.Buffer
+	command := exec.CommandContext(ctx, program, args...)
+	command.Stdout, command.Stderr = stdout, &stderr
+	command.ExtraFiles = g.files
+	command.Env = []string{"LC_ALL=C", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "MALLOC_ARENA_MAX=2"}
+	command.WaitDelay = 2 * time.Second
+	if err := command.Start(); err != nil {
+		return -1, fmt.Errorf("qemu-img %s: %w", args[0], err)
+	}
+	limited := unix.Prlimit(command.Process.Pid, unix.RLIMIT_AS, &unix.Rlimit{Cur: most, Max: most}, nil)
+	if errors.Is(limited, unix.ESRCH) { // it has ended
+		limited = nil
+	}
+	if limited != nil {
+		_ = command.Process.Kill()
+	}
+	err = command.Wait()
+	switch {
+	case ctx.Err() != nil:
+		return -1, fmt.Errorf("qemu-img %s: %w", args[0], context.Cause(ctx))
+	case limited != nil:
+		return -1, fmt.Errorf("bound the memory of qemu-img: %w", limited)
+	case err == nil:
+		return 0, nil
+	}
+	code = -1
+	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
+		code = exit.ExitCode()
+	}
+	first, _, _ := strings.Cut(strings.TrimSpace(stderr.String()), "\n")
+	if at := strings.LastIndex(first, "}': "); at >= 0 { // the name that it was given
+		first = first[at+4:]
+	}
+	return code, fmt.Errorf("qemu-img %s: %w: %.300s", args[0], err, g.explain(strings.TrimPrefix(first, "qemu-img: ")))
+}
+
+// Examine measures an image, and checks that every layer has all the data that it refers to.
+func (t MediaTool) Examine(ctx context.Context, s Source) (image MediaImage, err error) {
+	if s.differencing() {
+		if image, err = t.Examine(ctx, *s.Backing); err != nil {
+			return image, err
+		}
+		return examineDifferencing(ctx, s, image)
+	}
+	for layer := &s; layer != nil; layer = layer.Backing {
+		if layer.differencing() {
+			return image, fmt.Errorf("%s is a differencing image below one of another format: remove the guest's snapshots first", layer.Path)
+		}
+	}
+	if image, err = t.check(ctx, s); err != nil {
+		return image, err
+	}
+	for layer := s.Backing; layer != nil; layer = layer.Backing {
+		if _, err := t.check(ctx, *layer); err != nil {
+			return image, fmt.Errorf("it is based on a file that cannot be used: %s: %w", layer.Path, err)
+		}
+	}
+	ctx, cancel := scanContext(ctx, image.Size)
+	defer cancel()
+	windows, _ := s.windows(ctx)
+	required := int64(0)
+	for _, s.window = range windows {
+		var measured struct {
+			Required int64 `json:"required"`
+		}
+		if _, err := t.ask(ctx, s, &measured, "measure", "-U", "--output=json", "-O", "qcow2", sourceArgument); err != nil {
+			return image, err
+		}
+		required += measured.Required
+	}
+	if s.Format == "vhdx" { // qemu-img does not see its holes
+		required = min(required, image.Data)
+	}
+	return MediaImage{Size: image.Size, Data: required}, nil
+}
+
+// check checks the top layer of an image. It returns the space that the file takes as Data.
+func (t MediaTool) check(ctx context.Context, s Source) (image MediaImage, err error) {
+	s.Backing = nil
+	var info struct {
+		Size   int64 `json:"virtual-size"`
+		Taken  int64 `json:"actual-size"`
+		Detail struct {
+			Data struct {
+				Corrupt bool `json:"corrupt"`
+			} `json:"data"`
+		} `json:"format-specific"`
+	}
+	opening, cancel := scanContext(ctx, 0)
+	defer cancel()
+	if code, err := t.ask(opening, s, &info, "info", "-U", "--output=json", sourceArgument); code > 0 && err != nil && !strings.Contains(strings.ToLower(err.Error()), "support") {
+		return image, fmt.Errorf("%w (%w)", errDamaged, err)
+	} else if err != nil {
+		return image, err
+	}
+	ctx, cancel = scanContext(ctx, info.Size)
+	defer cancel()
+	switch {
+	case info.Size <= 0:
+		err = errors.New("the disk in it has no size")
+	case info.Detail.Data.Corrupt:
+		err = errors.New(`it is marked as damaged, try "qemu-img check -r all" on a copy`)
+	case s.Format == "vdi": // qemu-img does not notice missing blocks
+		_, err = examineDifferencing(ctx, s, MediaImage{})
+	case slices.Contains([]string{"qcow2", "qed", "vmdk", "vhdx"}, s.Format):
+		var found struct {
+			Corruptions int64 `json:"corruptions"`
+		}
+		code, failed := t.ask(ctx, s, &found, "check", "-U", "--output=json", sourceArgument)
+		if ctx.Err() != nil {
+			err = context.Cause(ctx)
+		} else if code != cannotCheck && failed != nil || found.Corruptions > 0 {
+			err = errors.Join(errDamaged, failed)
+		}
+	}
+	return MediaImage{Size: info.Size, Data: info.Taken}, err
+}
+
+// ask executes qemu-img and reads its answer, which it may also give when it fails.
+func (t MediaTool) ask(ctx context.Context, s Source, answer any, args ...string) (code int, err error) {
+	var out bytes.Buffer
+	code, err = t.confined(ctx, &s, &out, args...)
+	if json.Unmarshal(out.Bytes(), answer) == nil {
+		err = nil
+	} else if err == nil {
+		err = fmt.Errorf("qemu-img %s said something unexpected", args[0])
+	}
+	return code, err
+}
+
+// Fill copies an image to a raw disk of its size, which has only zeroes, durably. tell hears
+// which part of it is done.
+func (t MediaTool) Fill(ctx context.Context, s Source, path string, tell func(part float64)) (err error) {
+	if !s.differencing() {
+		err = t.Convert(ctx, s, path, "raw", tell)
+	} else if err = t.Fill(ctx, *s.Backing, path, tell); err == nil {
+		err = apply(ctx, s, path)
+	}
+	if err != nil {
+		return err
+	}
+	return Sync(path)
+}
+
+// Convert copies an image that QEMU can read to an empty disk that is large enough. It stops before
+// the file system is full, whatever the image has claimed about its size.
+func (t MediaTool) Convert(ctx context.Context, s Source, path, format string, tell func(part float64)) error {
+	return KeepReserve(ctx, filepath.Dir(path), func(ctx context.Context) error {
+		windows, total := s.windows(ctx)
+		if len(windows) == 1 || !utf8.ValidString(path) { // JSON cannot name such a path
+			return t.convert(ctx, s, path, format, tell)
+		}
+		done := int64(0)
+		for _, s.window = range windows {
+			node := map[string]any{"driver": format, "file": map[string]string{"driver": "file", "filename": path}}
+			target, _ := json.Marshal(s.window.options(node)) // of strings and numbers
+			length := cmp.Or(s.window.length, total-done)
+			report := func(part float64) { tell((float64(done) + part*float64(length)) / float64(total)) }
+			if err := t.convert(ctx, s, "json:"+string(target), "raw", report); err != nil {
+				return err
+			}
+			done += length
+		}
+		return nil
+	})
+}
+
+func (t MediaTool) convert(ctx context.Context, s Source, target, format string, tell func(part float64)) error {
+	_, err := t.confined(ctx, &s, &progress{tell: tell}, "convert", "-p", "-n", "--target-is-zero", "-O", format, sourceArgument, target)
+	return err
+}
+
+// progress reads what qemu-img says with -p: "    (12.50/100%)", each behind a carriage return.
+type progress struct {
+	tell func(part float64)
+	rest []byte
+}
+
+func (p *progress) Write(said []byte) (int, error) {
+	p.rest = append(p.rest, said...)
+	for {
+		word, behind, ok := bytes.Cut(p.rest, []byte("/100%)"))
+		if !ok {
+			break
+		}
+		if _, number, ok := bytes.Cut(word, []byte("(")); ok {
+			if percent, err := strconv.ParseFloat(string(number), 64); err == nil {
+				p.tell(percent / 100)
+			}
+		}
+		p.rest = behind
+	}
+	p.rest = append([]byte(nil), p.rest[max(0, len(p.rest)-64):]...)
+	return len(said), nil
+}
+
+// Save has qemu-img write what an NBD server shows to a new image, in the place of a file.
+func (t MediaTool) Save(ctx context.Context, socket, format, path string, tell func(part float64)) error {
+	name, err := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{"driver": "nbd", "server": map[string]string{"type": "unix", "path": socket}}})
+	if err != nil {
+		return err
+	}
+	_, err = t.confined(ctx, nil, &progress{tell: tell}, "convert", "-p", "-O", format, "json:"+string(name), path)
+	return err
+}

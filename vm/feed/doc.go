@@ -1,2 +1,0 @@
-// Package feed hands events on to readers, of which none can hold up the others.
-package feed

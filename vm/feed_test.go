@@ -1,0 +1,32 @@
+package vm
+
+import "testing"
+
+func TestFeedKeepsTheLastEvent(t *testing.T) {
+	var f Feed[int]
+	events, cancel := f.Subscribe()
+	slow := 0
+	for range Backlog {
+		slow += f.Publish(0)
+	}
+	if slow != 0 {
+		t.Errorf("a reader with room is called slow")
+	}
+	if f.Publish(7) != 1 {
+		t.Error("a full reader is not called slow")
+	}
+	f.Close()
+	cancel()
+	last, n := 0, 0
+	for last = range events {
+		n++
+	}
+	if n != Backlog || last != 7 {
+		t.Errorf("%d events, the last is %d", n, last)
+	}
+	late, cancel := f.Subscribe()
+	defer cancel()
+	if _, more := <-late; more {
+		t.Error("an event after the end")
+	}
+}

@@ -1,0 +1,94 @@
+package vm
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// Directories are where distributions and administrators describe firmware for QEMU. A later
+// one's file takes the place of one with the same name.
+var Directories = []string{"/usr/share/qemu/firmware", "/etc/qemu/firmware"}
+
+// Image is a firmware as the host has it.
+type Image struct{ Code, Variables string }
+
+type file struct{ Filename, Format string }
+
+// description is one as QEMU's docs/interop/firmware.json has them.
+type description struct {
+	Interfaces []string `json:"interface-types"`
+	Mapping    struct {
+		Executable file
+		Variables  file `json:"nvram-template"`
+	}
+	Targets []struct {
+		Architecture string
+		Machines     []string
+	}
+	Features []string
+}
+
+func (d description) fits(secure bool) bool {
+	q35 := false
+	for _, t := range d.Targets {
+		q35 = q35 || t.Architecture == "x86_64" && slices.ContainsFunc(t.Machines, func(m string) bool { return strings.Contains(m, "q35") })
+	}
+	return q35 && slices.Contains(d.Interfaces, "uefi") && d.Mapping.Executable.Format == "raw" && d.Mapping.Variables.Format == "raw" &&
+		slices.Contains(d.Features, "enrolled-keys") == secure && slices.Contains(d.Features, "requires-smm") == secure
+}
+
+// Find is the first firmware that the directories describe: with Secure Boot and its keys, or without.
+func Find(directories []string, secure bool) (Image, error) {
+	paths := map[string]string{}
+	for _, dir := range directories {
+		entries, _ := os.ReadDir(dir) // most hosts lack one of them
+		for _, e := range entries {
+			paths[e.Name()] = filepath.Join(dir, e.Name())
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(paths)) {
+		var d description
+		if data, err := os.ReadFile(paths[name]); err == nil && json.Unmarshal(data, &d) == nil && d.fits(secure) {
+			return Image{Code: d.Mapping.Executable.Filename, Variables: d.Mapping.Variables.Filename}, nil
+		}
+	}
+	kind := "UEFI firmware"
+	if secure {
+		kind += " with Secure Boot"
+	}
+	return Image{}, fmt.Errorf("this host has no %s for guests: install package ovmf, or edk2-ovmf", kind)
+}
+
+// Install gives a flash that is not there, or has only zeroes, the host's firmware. One that was
+// filled from a snapshot stays.
+func Install(path string, secure bool) error {
+	has, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, os.ErrNotExist) || slices.ContainsFunc(has, func(b byte) bool { return b != 0 }) {
+		return err
+	}
+	image, err := Find(Directories, secure)
+	if err != nil {
+		return err
+	}
+	variables, err := os.ReadFile(image.Variables)
+	code, failed := os.ReadFile(image.Code)
+	if err = errors.Join(err, failed); err != nil {
+		return fmt.Errorf("read the host's UEFI firmware: %w", err)
+	}
+	whole := append(withLoaders(variables), code...)
+	if len(has) != 0 && len(has) != len(whole) {
+		return fmt.Errorf("the host's UEFI firmware has %d bytes, and the disk for it %d: leave that disk out of the spec", len(whole), len(has))
+	}
+	flash, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = flash.Write(whole)
+	return errors.Join(err, flash.Sync(), flash.Close())
+}

@@ -1,0 +1,65 @@
+package vm
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"strconv"
+	"strings"
+)
+
+// Port is a port of the host that leads into a guest.
+type Port struct {
+	Protocol string         // tcp or udp
+	Host     netip.AddrPort // where the host listens, IPv4
+	Guest    uint16         // port in the guest
+}
+
+// Parse reads "tcp:127.0.0.1:8080:80": protocol, address and port of
+// the host, port of the guest.
+func Parse(text string) (Port, error) {
+	bad := func(why string) (Port, error) {
+		return Port{}, fmt.Errorf("forward %q: %s; write tcp:127.0.0.1:8080:80", text, why)
+	}
+	parts := strings.Split(text, ":")
+	if len(parts) != 4 {
+		return bad("four parts are needed")
+	}
+	if parts[0] != "tcp" && parts[0] != "udp" {
+		return bad("the protocol is tcp or udp")
+	}
+	address, err := netip.ParseAddr(parts[1])
+	if err != nil || !address.Is4() {
+		return bad("the host's address is not an IPv4 address (0.0.0.0 is all)")
+	}
+	host, errHost := strconv.ParseUint(parts[2], 10, 16)
+	guest, errGuest := strconv.ParseUint(parts[3], 10, 16)
+	if errHost != nil || errGuest != nil || host == 0 || guest == 0 {
+		return bad("a port is 1 to 65535")
+	}
+	return Port{parts[0], netip.AddrPortFrom(address, uint16(host)), uint16(guest)}, nil
+}
+
+// Check says whether a port of the host that is to lead into the guest is free.
+func Check(text string) error {
+	f, err := Parse(text)
+	if err != nil {
+		return err
+	}
+	var taken error
+	if f.Protocol == "udp" {
+		conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(f.Host))
+		if taken = err; err == nil {
+			taken = conn.Close()
+		}
+	} else {
+		listener, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.AddrPort(f.Host)))
+		if taken = err; err == nil {
+			taken = listener.Close()
+		}
+	}
+	if taken != nil {
+		return fmt.Errorf("port %s %v of the host cannot be forwarded: %w", f.Protocol, f.Host, taken)
+	}
+	return nil
+}

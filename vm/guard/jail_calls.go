@@ -1,0 +1,48 @@
+package guard
+
+import (
+	"os"
+	"slices"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// refused are the system calls that no prisoner makes. QEMU has a filter of its own, which ends it
+// for others.
+var refused = []uint32{
+	unix.SYS_SYMLINKAT, unix.SYS_LINKAT, unix.SYS_MKNODAT, unix.SYS_UNSHARE, unix.SYS_MOUNT, unix.SYS_BPF, unix.SYS_PERF_EVENT_OPEN,
+	unix.SYS_PTRACE, unix.SYS_PROCESS_VM_READV, unix.SYS_PROCESS_VM_WRITEV, unix.SYS_PIDFD_GETFD, unix.SYS_KCMP, unix.SYS_GET_ROBUST_LIST,
+	unix.SYS_MOVE_PAGES, unix.SYS_MIGRATE_PAGES, unix.SYS_KEYCTL, unix.SYS_ADD_KEY, unix.SYS_REQUEST_KEY,
+	unix.SYS_IO_URING_SETUP, unix.SYS_CLONE3, // no filter sees what these do; their users have another way
+}
+
+// restrict filters the system calls of this thread, and of what it starts.
+func restrict(network bool) error {
+	const number, kind, argument, x32 = 0, 4, 16, 0x40000000
+	load := func(at uint32) unix.SockFilter {
+		return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: at}
+	}
+	skip := func(test uint16, value uint32, yes, no uint8) unix.SockFilter {
+		return unix.SockFilter{Code: unix.BPF_JMP | test, K: value, Jt: yes, Jf: no}
+	}
+	allow := unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW}
+	refuse := unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)}
+	program := []unix.SockFilter{load(kind), skip(unix.BPF_JEQ, architecture, 1, 0), refuse, load(number), skip(unix.BPF_JGE, x32, 0, 1), refuse}
+	for _, call := range slices.Concat(refused, older) {
+		program = append(program, skip(unix.BPF_JEQ, call, 0, 1), refuse)
+	}
+	program = append(program, skip(unix.BPF_JEQ, unix.SYS_CLONE, 0, 4), load(argument), skip(unix.BPF_JSET, unix.CLONE_NEWUSER, 0, 1), refuse, allow)
+	if !network {
+		program = append(program, skip(unix.BPF_JEQ, unix.SYS_SOCKET, 0, 3), load(argument), skip(unix.BPF_JEQ, unix.AF_UNIX, 1, 0), refuse)
+	}
+	program = append(program, allow)
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+		return os.NewSyscallError("prctl", err)
+	}
+	filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
+	if _, _, failed := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&filter))); failed != 0 {
+		return os.NewSyscallError("seccomp", failed)
+	}
+	return nil
+}

@@ -1,0 +1,184 @@
+package guard
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"vmctl/vm/disk"
+)
+
+// Executor is a QEMU's monitor.
+type Executor interface {
+	Execute(ctx context.Context, command string, args, reply any) error
+}
+
+// Door lets files in and out of the jail of a QEMU that runs, as commands name them.
+type Door struct {
+	PID int
+	// Lent says whether a file is a disk that keeps its owner, and what that needs.
+	Lent func(path string) (needs disk.Needs, lent bool, err error)
+
+	mu sync.Mutex // a file that has come in is opened before anybody tidies
+}
+
+// Execute gives the command to QEMU, which may be in no jail.
+func (d *Door) Execute(ctx context.Context, qemu Executor, command string, args, reply any) error {
+	user := 0
+	if slices.Contains([]string{"blockdev-add", "blockdev-change-medium", "blockdev-del", "eject"}, command) {
+		user = Of(d.PID)
+	}
+	if user == 0 {
+		return qemu.Execute(ctx, command, args, reply)
+	}
+	words, _ := args.(map[string]any)
+	path, _ := words["filename"].(string)
+	if path == "" && command == "blockdev-add" {
+		return qemu.Execute(ctx, command, args, reply)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if path != "" {
+		if err := d.admit(path, user); err != nil {
+			return fmt.Errorf("let QEMU use %s: %w; with `jail: false` in the settings it needs no rights of its own", path, err)
+		}
+	}
+	err := qemu.Execute(ctx, command, args, reply)
+	if err != nil || command != "blockdev-add" {
+		d.tidy()
+	}
+	return err
+}
+
+func (d *Door) admit(path string, user int) (err error) {
+	j := Jail{User: user}
+	if needs, lent, err := d.Lent(path); err != nil {
+		return err
+	} else if lent {
+		j.Lend(path, needs)
+	} else {
+		j.Own = []string{path}
+	}
+	err = j.giveFiles()
+	for _, path := range slices.Concat(j.Own, j.Lent, j.Shown) {
+		if err == nil {
+			err = d.show(path)
+		}
+	}
+	return err
+}
+
+func (d *Door) show(path string) error {
+	file, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if err != nil {
+		return os.NewSyscallError("open_tree", err)
+	}
+	defer unix.Close(file)
+	return d.inside(func() error {
+		_ = unix.Unmount(path, unix.MNT_DETACH) // an earlier file of that name
+		return cmp.Or(place(path, false), unix.MoveMount(file, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH))
+	})
+}
+
+var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
+
+// tidy takes files out that QEMU has closed: their space would stay taken when they are deleted.
+func (d *Door) tidy() {
+	var open []os.FileInfo
+	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", d.PID))
+	for _, path := range descriptors {
+		if info, err := os.Stat(path); err == nil {
+			open = append(open, info)
+		}
+	}
+	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", d.PID))
+	_ = d.inside(func() error { // the end of QEMU does the rest
+		for line := range strings.Lines(string(mounts)) {
+			path := unescape.Replace(strings.Split(line, " ")[4])
+			info, err := os.Stat(path)
+			if err != nil || !info.Mode().IsRegular() || strings.HasPrefix(path, "/etc/") || strings.HasSuffix(path, "resolv.conf") {
+				continue
+			}
+			if !slices.ContainsFunc(open, func(o os.FileInfo) bool { return os.SameFile(o, info) }) {
+				_ = unix.Unmount(path, unix.MNT_DETACH)
+			}
+		}
+		return nil
+	})
+}
+
+// inside runs f in the jail.
+func (d *Door) inside(f func() error) error {
+	mounts, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", d.PID))
+	if err != nil {
+		return err
+	}
+	defer mounts.Close()
+	root, err := os.Open(fmt.Sprintf("/proc/%d/root", d.PID))
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	done := make(chan error, 1)
+	jailer() <- func() {
+		err := unix.Unshare(unix.CLONE_FS)
+		if err == nil {
+			err = visit(mounts, root, f)
+		}
+		done <- err
+	}
+	return <-done
+}
+
+// jailer has the one thread that goes into jails. It never ends: processes that it may have started
+// earlier would be killed with it.
+var jailer = sync.OnceValue(func() chan<- func() {
+	work := make(chan func())
+	go serve(work)
+	return work
+})
+
+func serve(work <-chan func()) {
+	runtime.LockOSThread()
+	if unix.Gettid() != os.Getpid() {
+		for do := range work {
+			do()
+		}
+	}
+	// /proc/self has the mounts of the first thread: it is held until another one serves.
+	defer runtime.UnlockOSThread()
+	other := make(chan struct{})
+	go func() { runtime.LockOSThread(); close(other); serve(work) }()
+	<-other
+}
+
+func visit(mounts, root *os.File, f func() error) (err error) {
+	back, err := wayBack()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, back()) }()
+	if err := enter(mounts, root); err != nil {
+		return err
+	}
+	unix.Umask(0o022)
+	return f()
+}
+
+// Pass gives a name without blanks by which a process can read a small file, while that is open.
+func Pass(pid int, file *os.File, content []byte) (name string, err error) {
+	if Of(pid) == 0 {
+		return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), file.Fd()), nil
+	}
+	path := fmt.Sprintf("/proc/%d/root/passed", pid)
+	return "/passed", cmp.Or(os.WriteFile(path, content, 0o644), os.Chmod(path, 0o644))
+}

@@ -1,0 +1,36 @@
+package guard
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+)
+
+// TestLend gives one user a file, and nobody else more than they had.
+func TestLend(t *testing.T) {
+	dir := t.TempDir()
+	file := filepath.Join(dir, "disk")
+	const group = 4242
+	reader, writer := User("one"), User("two")
+	for _, err := range []error{os.Chmod(dir, 0o755), os.Chmod(filepath.Dir(dir), 0o755), os.WriteFile(file, nil, 0o640), os.Chown(file, 0, group),
+		lend(file, reader, mayRead), lend(file, writer, mayRead|mayWrite)} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, test := range []struct {
+		user, group   int
+		reads, writes bool
+	}{{reader, reader, true, false}, {writer, writer, true, true}, {User("three"), group, true, false}, {User("four"), 1, false, false}} {
+		may := func(script string) bool {
+			cmd := exec.Command("sh", "-c", script, file)
+			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(test.user), Gid: uint32(test.group)}}
+			return cmd.Run() == nil
+		}
+		if reads, writes := may(`: <"$0"`), may(`: >>"$0"`); reads != test.reads || writes != test.writes {
+			t.Errorf("%+v: reads %t, writes %t", test, reads, writes)
+		}
+	}
+}

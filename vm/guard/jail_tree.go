@@ -1,0 +1,119 @@
+package guard
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// system is what programs need. Only root writes there.
+var system = []string{"/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc", "/sys/devices/system", "/sys/module", "/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"}
+
+// settings may hold passwords.
+const settings = "/etc/vmctl"
+
+// wayBack leads this thread to the mounts that it has at present.
+func wayBack() (back func() error, err error) {
+	mounts, err := os.Open("/proc/thread-self/ns/mnt")
+	if err != nil {
+		return nil, err
+	}
+	root, err := os.Open("/")
+	if err != nil {
+		return nil, errors.Join(err, mounts.Close())
+	}
+	return func() error { return errors.Join(enter(mounts, root), mounts.Close(), root.Close()) }, nil
+}
+
+func enter(mounts, root *os.File) error {
+	return cmp.Or(unix.Setns(int(mounts.Fd()), unix.CLONE_NEWNS), root.Chdir(), unix.Chroot("."))
+}
+
+// Installation is what belongs to a program that is not the system's.
+func Installation(program string) (paths []string) {
+	if strings.HasPrefix(program, "/usr/") {
+		return nil
+	}
+	for _, dir := range []string{".", "../lib", "../lib64", "../libexec", "../share"} {
+		paths = append(paths, filepath.Join(filepath.Dir(program), dir))
+	}
+	return paths
+}
+
+// build has this thread see the jail alone.
+func (j *Jail) build() error {
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+		return fmt.Errorf("keep mounts from the host: %w", err)
+	}
+	defer unix.Umask(unix.Umask(0o022))
+	const root = "/proc" // every host has it, and nothing in it is wanted
+	if err := unix.Mount("jail", root, "tmpfs", unix.MS_NOSUID, "mode=755,size=4m"); err != nil {
+		return fmt.Errorf("make a root: %w", err)
+	}
+	shown := slices.Concat(system, j.Shown)
+	if servers, err := filepath.EvalSymlinks("/etc/resolv.conf"); err == nil && j.Network && filepath.Dir(servers) != "/etc" {
+		shown = append(shown, servers)
+	}
+	for _, path := range shown {
+		if err := show(path, root); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
+	if err := unix.Mount("jail", root+settings, "tmpfs", 0, "mode=755,size=4k"); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("hide %s: %w", settings, err)
+	}
+	for _, path := range slices.Concat([]string{j.Sockets}, j.Own, j.Lent) {
+		if err := show(path, root); err != nil {
+			return err
+		}
+	}
+	for _, path := range j.Devices {
+		var stat unix.Stat_t
+		if unix.Stat(path, &stat) != nil {
+			continue
+		}
+		if err := cmp.Or(os.MkdirAll(filepath.Dir(root+path), 0o755), unix.Mknod(root+path, unix.S_IFCHR|0o600, int(stat.Rdev)), own(root+path, j.User)); err != nil {
+			return fmt.Errorf("make %s: %w", path, err)
+		}
+	}
+	if err := os.Chdir(root); err != nil {
+		return err
+	}
+	if unix.PivotRoot(".", ".") != nil { // a host that runs from its initramfs
+		return os.NewSyscallError("chroot", unix.Chroot("."))
+	}
+	return os.NewSyscallError("umount", unix.Unmount(".", unix.MNT_DETACH))
+}
+
+// show has a path below root lead to what it leads to on the host.
+func show(path, root string) error {
+	info, err := os.Stat(path)
+	if err == nil {
+		err = place(root+path, info.IsDir())
+	}
+	if err == nil {
+		err = unix.Mount(path, root+path, "", unix.MS_BIND|unix.MS_REC, "")
+	}
+	if err != nil {
+		return fmt.Errorf("show %s: %w", path, err)
+	}
+	return nil
+}
+
+// place makes something to mount on.
+func place(path string, dir bool) error {
+	if _, err := os.Lstat(path); err == nil {
+		return nil
+	}
+	if dir {
+		return os.MkdirAll(path, 0o755)
+	}
+	above, _ := filepath.Split(path) // as it is spelled
+	return cmp.Or(os.MkdirAll(above, 0o755), os.WriteFile(path, nil, 0))
+}

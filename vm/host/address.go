@@ -1,0 +1,51 @@
+package host
+
+import (
+	"bufio"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// defaultPhysBits is the physical address width that QEMU gives a guest on any host. Many small
+// servers have 39 bits, and newer firmware puts PCI devices at the top of what the guest sees.
+const defaultPhysBits = 40
+
+// HostPhysBits returns this host's physical address width, or 0 if it is unknown.
+var HostPhysBits = sync.OnceValue(func() (bits int) {
+	file, err := os.Open("/proc/cpuinfo")
+	if err != nil {
+		return 0
+	}
+	defer file.Close()
+	for lines := bufio.NewScanner(file); lines.Scan(); {
+		if key, value, _ := strings.Cut(lines.Text(), ":"); strings.TrimSpace(key) == "address sizes" {
+			_, _ = fmt.Sscan(value, &bits) // it stays unknown
+			break
+		}
+	}
+	return bits
+})
+
+// WithPhysBits narrows a model to a host's physical address width, unless the model sets one.
+func WithPhysBits(model string, bits int) string {
+	words := strings.Split(model, ",")
+	sets := func(flag string) bool { return strings.Contains(propertyOf(flag), "phys-bits") }
+	if bits == 0 || bits >= defaultPhysBits || words[0] == "host" || slices.ContainsFunc(words[1:], sets) {
+		return model
+	}
+	return fmt.Sprintf("%s,phys-bits=%d", model, bits)
+}
+
+// WithPhysBits narrows a model to the narrowest host.
+func (t Target) WithPhysBits(model string) string {
+	bits := defaultPhysBits
+	for _, s := range t.Hosts {
+		if s.PhysBits != 0 {
+			bits = min(bits, s.PhysBits)
+		}
+	}
+	return WithPhysBits(model, bits)
+}

@@ -1,0 +1,127 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"vmctl/vm/qmp"
+)
+
+// ErrIncompatible is returned when a guest cannot continue on another CPU.
+var ErrIncompatible = errors.New("the CPU is incompatible")
+
+// CPUID is what a guest sees of its CPU.
+type CPUID struct {
+	// Vendor is empty in what 74ae0454 sends.
+	Vendor string `json:"vendor,omitempty"`
+	Words  []Word `json:"words"`
+	// PhysBits is the physical address width that the guest can use; 0 from 74ae0454.
+	PhysBits int `json:"phys_bits,omitempty"`
+}
+
+// Word is one register of CPUID.
+type Word struct {
+	EAX      uint32  `json:"cpuid-input-eax" msgpack:"eax"`
+	ECX      *uint32 `json:"cpuid-input-ecx,omitempty" msgpack:"ecx"`
+	Register string  `json:"cpuid-register" msgpack:"register"`
+	Features uint32  `json:"features" msgpack:"features"`
+}
+
+// register identifies a Word. subleaf is -1 for a leaf that has none.
+type register struct {
+	leaf    uint32
+	subleaf int64
+	name    string
+}
+
+func (w Word) register() register {
+	if w.ECX == nil {
+		return register{w.EAX, -1, w.Register}
+	}
+	return register{w.EAX, int64(*w.ECX), w.Register}
+}
+
+// computed are the bits that QEMU derives from the number of CPUs. The guest sees the same with
+// every QEMU, but only newer ones report them.
+var computed = map[register]uint32{
+	{1, -1, "EDX"}:          1 << 28, // HTT
+	{0x80000001, -1, "ECX"}: 1 << 1,  // CmpLegacy
+}
+
+// bitNames has QEMU's names for the features of the levels and their options.
+var bitNames = map[register]map[int]string{
+	{1, -1, "ECX"}: {
+		0: "pni", 1: "pclmulqdq", 9: "ssse3", 12: "fma", 13: "cx16", 17: "pcid", 19: "sse4.1", 20: "sse4.2",
+		22: "movbe", 23: "popcnt", 25: "aes", 26: "xsave", 28: "avx", 29: "f16c",
+	},
+	{7, 0, "EBX"}: {
+		3: "bmi1", 5: "avx2", 7: "smep", 8: "bmi2", 10: "invpcid", 16: "avx512f", 17: "avx512dq", 20: "smap",
+		28: "avx512cd", 30: "avx512bw", 31: "avx512vl",
+	},
+	{7, 0, "EDX"}:           {10: "md-clear", 26: "spec-ctrl", 27: "stibp", 31: "ssbd"},
+	{0xd, 1, "EAX"}:         {0: "xsaveopt"},
+	{0x80000001, -1, "ECX"}: {0: "lahf-lm", 5: "abm"},
+	{0x80000008, -1, "EBX"}: {12: "ibpb", 14: "ibrs", 15: "amd-stibp", 24: "amd-ssbd", 25: "virt-ssbd"},
+}
+
+// Query returns the CPUID of a QEMU's first vCPU.
+func Query(ctx context.Context, monitor qmp.Executor, kvm bool) (id CPUID, err error) {
+	var cpus []struct {
+		Path string `json:"qom-path"`
+	}
+	if err = monitor.Execute(ctx, "query-cpus-fast", nil, &cpus); err == nil && len(cpus) == 0 {
+		err = errors.New("QEMU lists no vCPU")
+	}
+	for property, into := range map[string]any{"feature-words": &id.Words, "vendor": &id.Vendor, "phys-bits": &id.PhysBits} {
+		if err == nil {
+			err = monitor.Execute(ctx, "qom-get", map[string]any{"path": cpus[0].Path, "property": property}, into)
+		}
+	}
+	if err != nil {
+		return CPUID{}, fmt.Errorf("query the guest's CPU features: %w", err)
+	}
+	if kvm && HostPhysBits() != 0 {
+		id.PhysBits = min(id.PhysBits, HostPhysBits())
+	}
+	for i, w := range id.Words { // a peer of version 0.1.0 compares all that it receives
+		id.Words[i].Features &^= computed[w.register()]
+	}
+	return id, nil
+}
+
+// Check returns an ErrIncompatible unless a guest that has seen saved can continue on here.
+func Check(saved, here CPUID) error {
+	if saved.Vendor != "" && saved.Vendor != here.Vendor {
+		return fmt.Errorf("%w: the guest has seen a CPU of %s, and would find one of %s. To run on both vendors it needs `--cpu auto`, set while it is stopped",
+			ErrIncompatible, saved.Vendor, here.Vendor)
+	}
+	have := map[register]uint32{}
+	for _, w := range here.Words {
+		have[w.register()] = w.Features
+	}
+	var missing []string
+	if saved.PhysBits > here.PhysBits {
+		missing = append(missing, fmt.Sprintf("%d physical address bits (it has %d)", saved.PhysBits, here.PhysBits))
+	}
+	for _, w := range saved.Words {
+		r := w.register()
+		bits := w.Features &^ have[r] &^ computed[r]
+		for bit, name := range bitNames[r] {
+			if bits&(1<<bit) != 0 {
+				missing, bits = append(missing, name), bits&^(1<<bit)
+			}
+		}
+		if bits != 0 {
+			missing = append(missing, fmt.Sprintf("0x%x of CPUID leaf 0x%x register %s", bits, w.EAX, w.Register))
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	slices.Sort(missing)
+	return fmt.Errorf("%w: the CPU lacks features that the guest has seen: %s. `--cpu auto`, set while the guest is stopped, picks a model that both nodes support",
+		ErrIncompatible, strings.Join(missing, ", "))
+}

@@ -1,0 +1,67 @@
+package host
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
+)
+
+const probeCommands = `{"execute":"qmp_capabilities"}
+{"execute":"query-cpu-model-expansion","arguments":{"type":"static","model":{"name":"max"}}}
+{"execute":"quit"}
+`
+
+// Probe asks a QEMU without a machine what an accelerator supports on this host.
+func Probe(ctx context.Context, program, accel string) (Support, error) {
+	qemu := exec.CommandContext(ctx, program, "-machine", "none", "-accel", accel, "-nodefaults", "-no-user-config", "-display", "none", "-qmp", "stdio")
+	qemu.Stdin = strings.NewReader(probeCommands)
+	var stderr bytes.Buffer
+	qemu.Stderr = &stderr
+	out, err := qemu.Output()
+	if support := supportIn(out); support.Known() {
+		if accel == "kvm" {
+			support.PhysBits = HostPhysBits()
+		}
+		return support, nil
+	} else if err == nil {
+		err = errors.New("the answer has no CPU model")
+	}
+	return Support{}, fmt.Errorf("ask QEMU for the CPU features of %s: %w: %s", accel, err, bytes.TrimSpace(stderr.Bytes()))
+}
+
+// supportIn finds the expanded model among the replies.
+func supportIn(replies []byte) (s Support) {
+	for line := range bytes.Lines(replies) {
+		var reply struct {
+			Return struct {
+				Model struct{ Props map[string]any }
+			}
+		}
+		err := json.Unmarshal(line, &reply)
+		props := reply.Return.Model.Props
+		if err != nil || props == nil {
+			continue
+		}
+		s.Vendor, _ = props["vendor"].(string)
+		for _, feature := range named() {
+			if props[feature] == true {
+				s.Features = append(s.Features, feature)
+			}
+		}
+	}
+	return s
+}
+
+// named returns all features that a level or its options name.
+func named() []string {
+	features := slices.Concat(crypto, mitigations)
+	for _, l := range levels {
+		features = append(features, l.adds...)
+	}
+	return features
+}

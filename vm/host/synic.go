@@ -1,0 +1,104 @@
+package host
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+
+	"vmctl/vm/qmp"
+)
+
+const (
+	pageSize = 4096
+	// synicSection starts the SynIC registers of one vCPU in a device state: QEMU's mark of a
+	// subsection, its name and its version. The control, event page and message page MSRs follow.
+	synicSection = "\x05\x14cpu/msr_hyperv_synic\x00\x00\x00\x01"
+	// maxSynICPages is two for each of the most vCPUs that a guest can have.
+	maxSynICPages = 2 * 255
+)
+
+// synicBlock matches QEMU's names for the RAM blocks of a SynIC.
+var synicBlock = regexp.MustCompile(`^synic-[0-9]+-(msg|event)-page$`)
+
+// IsSynICBlock reports whether a RAM block belongs to a SynIC.
+func IsSynICBlock(name string) bool { return synicBlock.MatchString(name) }
+
+// SynIC reads the message and event pages of Hyper-V's synthetic interrupt controller. QEMU keeps
+// them in RAM blocks of its own, which are neither in the guest's RAM file nor in the device state.
+// Without them a resumed Windows would lose a pending timer message. The zero value is ready.
+type SynIC struct {
+	process *os.File
+	mapped  []int64          // guest addresses, as of the last Read
+	blocks  map[string]int64 // addresses in QEMU's process
+}
+
+// Read returns the pages that the guest has mapped, by the name of their RAM block. The guest must
+// have been stopped since its device state was saved.
+func (s *SynIC) Read(ctx context.Context, monitor qmp.Executor, pid int, state []byte) (map[string][]byte, error) {
+	if mapped := synicAddresses(state); !slices.Equal(mapped, s.mapped) {
+		if err := s.locate(ctx, monitor, pid, mapped); err != nil {
+			return nil, fmt.Errorf("find the guest's SynIC pages: %w", err)
+		}
+	}
+	pages := make(map[string][]byte, len(s.blocks))
+	for name, address := range s.blocks {
+		pages[name] = make([]byte, pageSize)
+		if _, err := s.process.ReadAt(pages[name], address); err != nil {
+			return nil, fmt.Errorf("read the guest's %s: %w", name, err)
+		}
+	}
+	return pages, nil
+}
+
+func (s *SynIC) locate(ctx context.Context, monitor qmp.Executor, pid int, mapped []int64) (err error) {
+	if s.process == nil { // before QEMU is asked: if it answers then, this is its memory
+		if s.process, err = os.Open(fmt.Sprintf("/proc/%d/mem", pid)); err != nil {
+			return err
+		}
+	}
+	blocks := map[string]int64{}
+	for _, address := range mapped {
+		name, at, err := qmp.Translate(ctx, monitor, address)
+		if err != nil && !errors.Is(err, qmp.ErrNotMapped) {
+			return err
+		}
+		if IsSynICBlock(name) { // the guest's registers can look like a section, too
+			blocks[name] = at
+		}
+	}
+	if s.mapped, s.blocks = mapped, blocks; len(blocks) < len(mapped) {
+		s.mapped = []int64{-1} // QEMU maps a page a moment after the guest has enabled it, so ask again
+	}
+	return nil
+}
+
+// synicAddresses returns the guest addresses of the SynIC pages that a device state has enabled.
+func synicAddresses(state []byte) (addresses []int64) {
+	for len(addresses) < maxSynICPages {
+		_, rest, found := bytes.Cut(state, []byte(synicSection))
+		if !found || len(rest) < 24 {
+			break
+		}
+		for _, msr := range []uint64{binary.BigEndian.Uint64(rest[8:]), binary.BigEndian.Uint64(rest[16:])} {
+			if msr&1 != 0 {
+				addresses = append(addresses, int64(msr&(1<<52-pageSize)))
+			}
+		}
+		state = rest
+	}
+	return addresses
+}
+
+// Close forgets where the pages are. Call it also when vCPUs come or go.
+func (s *SynIC) Close() (err error) {
+	if s.process != nil {
+		err = s.process.Close()
+	}
+	*s = SynIC{}
+	return err
+}

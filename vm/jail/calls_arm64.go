@@ -1,7 +1,0 @@
-package jail
-
-import "golang.org/x/sys/unix"
-
-const architecture = unix.AUDIT_ARCH_AARCH64
-
-var older []uint32

@@ -1,0 +1,41 @@
+package vm
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"testing"
+	"testing/synctest"
+)
+
+// keyboardMachine is paused while it holds a token.
+type keyboardMachine chan struct{}
+
+func (m keyboardMachine) Exclusive(ctx context.Context, do func(context.Context) error) error {
+	m <- struct{}{}
+	defer func() { <-m }()
+	return do(ctx)
+}
+
+func TestKeysWaitForThePause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, qemu := net.Pipe()
+		defer ours.Close()
+		m, read, written := make(keyboardMachine, 1), make(chan string, 1), make(chan error, 1)
+		keys := Between(t.Context(), m, ours)
+		go func() { p := make([]byte, 9); n, _ := qemu.Read(p); read <- string(p[:n]) }()
+		m <- struct{}{}
+		go func() { _, err := keys.Write([]byte("key")); written <- err }()
+		if synctest.Wait(); len(read) > 0 {
+			t.Error("a key has come during the pause")
+		}
+		<-m
+		if got, err := <-read, <-written; got != "key" || err != nil {
+			t.Errorf("after the pause: %q, %v", got, err)
+		}
+		if _, err := keys.Write([]byte("unread")); !errors.Is(err, os.ErrDeadlineExceeded) || len(m) > 0 {
+			t.Errorf("to a QEMU that does not read: %v", err)
+		}
+	})
+}

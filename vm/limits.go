@@ -1,0 +1,59 @@
+package vm
+
+import (
+	"context"
+	"fmt"
+
+	"vmctl/vm/parse"
+	"vmctl/vm/qmp"
+)
+
+// Limits are those of one guest; 0: none.
+type Limits struct {
+	CPU       float64    `yaml:"cpu,omitempty" json:"cpu,omitempty" msgpack:"cpu,omitempty"`                      // processors
+	CPUWeight int        `yaml:"cpu_weight,omitempty" json:"cpu_weight,omitempty" msgpack:"cpu_weight,omitempty"` // others have 100
+	Memory    parse.Size `yaml:"memory,omitempty" json:"memory,omitempty" msgpack:"memory,omitempty"`             // with QEMU's own, and the cache of its disks
+	// IORead and IOWrite are bytes a second of all disks together, NetRate of each card each way.
+	IORead  parse.Size `yaml:"io_read,omitempty" json:"io_read,omitempty" msgpack:"io_read,omitempty"`
+	IOWrite parse.Size `yaml:"io_write,omitempty" json:"io_write,omitempty" msgpack:"io_write,omitempty"`
+	NetRate parse.Size `yaml:"net_rate,omitempty" json:"net_rate,omitempty" msgpack:"net_rate,omitempty"`
+}
+
+// IsZero says whether there is none.
+func (l Limits) IsZero() bool { return l == Limits{} }
+
+// Check lists what is wrong for a guest that needs so much memory, and may have a card without a tap of ours.
+func (l Limits) Check(needs parse.Size, otherCard bool) (problems []string) {
+	add := func(wrong bool, format string, args ...any) {
+		if wrong {
+			problems = append(problems, "limits "+fmt.Sprintf(format, args...))
+		}
+	}
+	add(l.CPU != 0 && !(l.CPU >= 0.1 && l.CPU <= 1024), "cpu %v: use 0.1 to 1024 processors, or 0 for no limit", l.CPU)
+	add(l.CPUWeight < 0 || l.CPUWeight > 10000, "cpu_weight %d: use 1 to 10000; others have 100", l.CPUWeight)
+	add(l.Memory != 0 && l.Memory < needs, "memory %v: the guest and its QEMU need %dM, and would be killed with less", l.Memory, (needs+1<<20-1)>>20)
+	for i, rate := range []parse.Size{l.IORead, l.IOWrite, l.NetRate} {
+		add(rate != 0 && (rate < 64<<10 || rate > 16<<30), "%s %v: use 64K to 16G bytes a second, or 0 for no limit", []string{"io_read", "io_write", "net_rate"}[i], rate)
+	}
+	add(l.NetRate != 0 && otherCard, "net_rate is for cards on a bridge or a network")
+	return problems
+}
+
+// Throttle has these devices of a QEMU share the limits of disks.
+func (l Limits) Throttle(ctx context.Context, monitor qmp.Executor, devices []string) error {
+	for _, id := range devices {
+		if err := monitor.Execute(ctx, "block_set_io_throttle", l.Throttling(id), nil); err != nil {
+			return fmt.Errorf("limit its disks: %w", err)
+		}
+	}
+	return nil
+}
+
+// Throttling is what QEMU is told of one of them.
+func (l Limits) Throttling(device string) map[string]any {
+	args := map[string]any{"id": device, "bps": 0, "bps_rd": int64(l.IORead), "bps_wr": int64(l.IOWrite), "iops": 0, "iops_rd": 0, "iops_wr": 0}
+	if l.IORead+l.IOWrite != 0 {
+		args["group"] = "disks"
+	}
+	return args
+}

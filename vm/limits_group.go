@@ -1,0 +1,162 @@
+package vm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/coreos/go-systemd/v22/dbus"
+	godbus "github.com/godbus/dbus/v5"
+)
+
+const (
+	groups      = "/sys/fs/cgroup"
+	groupPrefix = "vmctl-guest-"
+	// period is in microseconds. A checkpoint's pause may have to wait for the next one.
+	period = 20000
+)
+
+// group is where a process is for a controller.
+type group struct {
+	dir     string
+	unified bool
+}
+
+func groupOf(pid int, controller string) (g group, err error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+	for line := range strings.Lines(string(text)) {
+		switch words := strings.SplitN(strings.TrimSpace(line), ":", 3); {
+		case len(words) != 3:
+		case slices.Contains(strings.Split(words[1], ","), controller):
+			return group{dir: filepath.Join(groups, controller, words[2])}, nil
+		case words[1] == "":
+			g = group{filepath.Join(groups, words[2]), true}
+		}
+	}
+	if err == nil && g.dir == "" {
+		err = fmt.Errorf("this kernel has no control group for %s", controller)
+	}
+	return g, err
+}
+
+// set writes names and values in turns.
+func (g group) set(words ...any) error {
+	for pair := range slices.Chunk(words, 2) {
+		file, err := os.OpenFile(filepath.Join(g.dir, fmt.Sprint(pair[0])), os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		if _, err := fmt.Fprint(file, pair[1]); errors.Join(err, file.Close()) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (g group) ours() bool { return strings.HasPrefix(filepath.Base(g.dir), groupPrefix) }
+
+// above is where a group is made for a process of this one. In the unified tree a group has
+// either processes or groups.
+func (g group) above() group {
+	if g.ours() || g.unified && g.dir != groups {
+		g.dir = filepath.Dir(g.dir)
+	}
+	return g
+}
+
+// Bound sets the limits of processors and memory.
+func (l Limits) Bound(ctx context.Context, pid int) error {
+	var err error
+	if unit := unitOf(pid); unit != "" {
+		err = l.tell(ctx, unit)
+	} else {
+		quota, weight := int64(l.CPU*period), cmp.Or(l.CPUWeight, 100)
+		err = errors.Join(
+			bound(pid, "cpu", l.CPU != 0 || l.CPUWeight != 0, []any{"cpu.max", fmt.Sprint(most(quota), " ", period), "cpu.weight", weight},
+				[]any{"cpu.cfs_period_us", period, "cpu.cfs_quota_us", cmp.Or(quota, -1), "cpu.shares", weight * 1024 / 100}),
+			bound(pid, "memory", l.Memory != 0, []any{"memory.max", most(int64(l.Memory))}, []any{"memory.limit_in_bytes", cmp.Or(int64(l.Memory), -1)}))
+	}
+	if err != nil {
+		return fmt.Errorf("limit its processors and memory: %w", err)
+	}
+	return nil
+}
+
+func most(n int64) string {
+	if n == 0 {
+		return "max"
+	}
+	return strconv.FormatInt(n, 10)
+}
+
+// bound is for hosts on which no systemd has made a group.
+func bound(pid int, controller string, wanted bool, unified, older []any) error {
+	g, err := groupOf(pid, controller)
+	if !wanted && !g.ours() {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	settings := older
+	if g = g.above(); g.unified {
+		if settings = unified; wanted {
+			err = g.set("cgroup.subtree_control", "+"+controller)
+		}
+	}
+	g.dir = filepath.Join(g.dir, groupPrefix+strconv.Itoa(pid))
+	if err = cmp.Or(err, os.MkdirAll(g.dir, 0o755), g.set(append(settings, "cgroup.procs", pid)...)); !wanted && errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// Sweep removes the groups of QEMUs that have ended.
+func Sweep() {
+	for _, controller := range []string{"cpu", "memory"} {
+		g, err := groupOf(os.Getpid(), controller)
+		if err != nil {
+			continue
+		}
+		entries, _ := os.ReadDir(g.above().dir)
+		for _, entry := range entries {
+			if pid, ok := strings.CutPrefix(entry.Name(), groupPrefix); ok && !strings.HasSuffix(pid, ".service") {
+				if _, err := os.Stat("/proc/" + pid); err != nil {
+					_ = os.Remove(filepath.Join(g.above().dir, entry.Name())) // the next end tries again
+				}
+			}
+		}
+	}
+}
+
+// unitOf is the guest's service; empty: it has none.
+func unitOf(pid int) string {
+	g, _ := groupOf(pid, "name=systemd")
+	if g.ours() && strings.HasSuffix(g.dir, ".service") {
+		return filepath.Base(g.dir)
+	}
+	return ""
+}
+
+// tell has systemd do it. The guard is in the same group, but no quota holds for real-time threads.
+func (l Limits) tell(ctx context.Context, unit string) error {
+	systemd, err := dbus.NewWithContext(ctx)
+	if err != nil {
+		return err
+	}
+	defer systemd.Close()
+	var properties []dbus.Property
+	for name, value := range map[string]uint64{
+		"CPUQuotaPerSecUSec": uint64(l.CPU * 1e6), "CPUQuotaPeriodUSec": period, "CPUWeight": uint64(l.CPUWeight), "MemoryMax": uint64(l.Memory),
+	} {
+		properties = append(properties, dbus.Property{Name: name, Value: godbus.MakeVariant(cmp.Or(value, math.MaxUint64))})
+	}
+	return systemd.SetUnitPropertiesContext(ctx, unit, true, properties...)
+}

@@ -1,0 +1,76 @@
+package network
+
+import "golang.org/x/sys/unix"
+
+// headBytes is how much of a frame is read: the headers of a TCP segment.
+const headBytes = 256
+
+// oneOf is how many segments in the middle of a connection pass for one that is heard
+// when the judge does not sit: enough to find those that began unheard.
+const oneOf = 32
+
+// random is where a filter reads a random number: see filter.txt of the kernel.
+const random = 0xfffff000 + 56
+
+// filter lets segments of TCP through, in the kernel: all, or those that begin and end a
+// connection and a few of the others. What lies deeper in a frame than usual passes.
+func filter(all bool) []unix.SockFilter {
+	const accept, drop, sample, beginsOrEnds = "accept", "drop", "sample", flagSYN | flagFIN | flagRST
+	segment4, segment6 := "IPv4 segment", "IPv6 segment"
+	if all {
+		segment4, segment6 = accept, accept
+	}
+	return assemble([]step{
+		{code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, k: 12},
+		{is: typeIPv6, yes: "IPv6"}, {is: typeVLAN, yes: accept}, {is: typeVLANs, yes: accept}, {is: typeIPv4, no: drop},
+		{code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, k: ethernet + 9},
+		{is: tcp, yes: segment4, no: drop},
+		{label: "IPv6", code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, k: ethernet + 6},
+		{is: tcp, yes: segment6}, {is: unix.IPPROTO_UDP, yes: drop}, {is: unix.IPPROTO_ICMPV6, yes: drop, no: accept},
+		{label: "IPv4 segment", code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH, k: ethernet},
+		{code: unix.BPF_LD | unix.BPF_B | unix.BPF_IND, k: ethernet + 13},
+		{has: beginsOrEnds, yes: accept, no: sample},
+		{label: "IPv6 segment", code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, k: ethernet + headerIPv6 + 13},
+		{has: beginsOrEnds, yes: accept},
+		{label: sample, code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, k: random},
+		{has: oneOf - 1, yes: drop},
+		{label: accept, code: unix.BPF_RET | unix.BPF_K, k: headBytes},
+		{label: drop, code: unix.BPF_RET | unix.BPF_K},
+	})
+}
+
+// step is one instruction of a filter: a plain one, or a comparison that goes on at a
+// label, or at the next step if there is none.
+type step struct {
+	label   string
+	code    uint16
+	k       uint32
+	is, has uint32
+	yes, no string
+}
+
+func assemble(steps []step) []unix.SockFilter {
+	at := map[string]int{}
+	for i, s := range steps {
+		if s.label != "" {
+			at[s.label] = i
+		}
+	}
+	program := make([]unix.SockFilter, len(steps))
+	for i, s := range steps {
+		jump := func(label string) uint8 {
+			if label == "" {
+				return 0
+			}
+			return uint8(at[label] - i - 1)
+		}
+		program[i] = unix.SockFilter{Code: s.code, K: s.k, Jt: jump(s.yes), Jf: jump(s.no)}
+		switch {
+		case s.is != 0:
+			program[i].Code, program[i].K = unix.BPF_JMP|unix.BPF_JEQ|unix.BPF_K, s.is
+		case s.has != 0:
+			program[i].Code, program[i].K = unix.BPF_JMP|unix.BPF_JSET|unix.BPF_K, s.has
+		}
+	}
+	return program
+}

@@ -1,0 +1,127 @@
+package network
+
+import (
+	"encoding/binary"
+	"net/netip"
+)
+
+// frame is one that is to be sent on the card's network.
+type frame struct {
+	toGuest bool
+	data    []byte
+}
+
+// packet begins a frame from one end of a connection to the other, with room for a
+// payload that is to be written.
+func packet(f flow, l link, toGuest bool, protocol uint8, size int) (data, payload []byte, from, to netip.Addr) {
+	source, target := l.guestMAC, l.clientMAC
+	from, to = f.guest.Addr(), f.client.Addr()
+	if toGuest {
+		source, target, from, to = target, source, to, from
+	}
+	data = append(data, target[:]...)
+	data = append(data, source[:]...)
+	for _, tag := range f.tags {
+		if tag.protocol != 0 {
+			data = binary.BigEndian.AppendUint16(data, tag.protocol)
+			data = binary.BigEndian.AppendUint16(data, tag.id)
+		}
+	}
+	if from.Is4() {
+		data = binary.BigEndian.AppendUint16(data, typeIPv4)
+	} else {
+		data = binary.BigEndian.AppendUint16(data, typeIPv6)
+	}
+	data = append(data, ipHeader(from, to, protocol, size)...)
+	data = append(data, make([]byte, size)...)
+	return data, data[len(data)-size:], from, to
+}
+
+func ipHeader(from, to netip.Addr, protocol uint8, size int) []byte {
+	const hops = 64
+	if from.Is4() {
+		head := make([]byte, headerIPv4)
+		head[0] = 0x45
+		binary.BigEndian.PutUint16(head[2:], uint16(headerIPv4+size))
+		head[6] = 0x40 // never in fragments, so it needs no number
+		head[8], head[9] = hops, protocol
+		copy(head[12:], from.AsSlice())
+		copy(head[16:], to.AsSlice())
+		binary.BigEndian.PutUint16(head[10:], checksum(0, head))
+		return head
+	}
+	head := make([]byte, headerIPv6)
+	head[0] = 0x60
+	binary.BigEndian.PutUint16(head[4:], uint16(size))
+	head[6], head[7] = protocol, hops
+	copy(head[8:], from.AsSlice())
+	copy(head[24:], to.AsSlice())
+	return head
+}
+
+// tell makes a segment without data from one end of a connection to the other.
+func tell(f flow, l link, toGuest bool, flags uint8, seq, ack uint32) frame {
+	data, head, from, to := packet(f, l, toGuest, tcp, headerTCP)
+	source, target := f.guest.Port(), f.client.Port()
+	if toGuest {
+		source, target = target, source
+	}
+	binary.BigEndian.PutUint16(head, source)
+	binary.BigEndian.PutUint16(head[2:], target)
+	binary.BigEndian.PutUint32(head[4:], seq)
+	if flags&flagACK != 0 {
+		binary.BigEndian.PutUint32(head[8:], ack)
+	}
+	head[12], head[13] = headerTCP/4<<4, flags
+	binary.BigEndian.PutUint16(head[14:], 1024) // the window; 0 would have the other end wait
+	binary.BigEndian.PutUint16(head[16:], checksum(pseudo(from, to, tcp, len(head)), head))
+	return frame{toGuest, data}
+}
+
+// unreachable tells the client, as a router would, that the guest could not be reached
+// with its segment of that number. A client whose first unacknowledged segment that is
+// need not wait any longer before it sends it again (RFC 6069).
+func unreachable(f flow, l link, seq uint32) frame {
+	const first = 8 // bytes of the segment: its ports and its number
+	protocol, kind, code := uint8(1), uint8(3), uint8(1)
+	if f.client.Addr().Is6() {
+		protocol, kind, code = 58, 1, 0
+	}
+	quoted := ipHeader(f.client.Addr(), f.guest.Addr(), tcp, headerTCP)
+	data, message, from, to := packet(f, l, false, protocol, 8+len(quoted)+first)
+	message[0], message[1] = kind, code
+	segment := message[8+copy(message[8:], quoted):]
+	binary.BigEndian.PutUint16(segment, f.client.Port())
+	binary.BigEndian.PutUint16(segment[2:], f.guest.Port())
+	binary.BigEndian.PutUint32(segment[4:], seq)
+	var sum uint32
+	if from.Is6() {
+		sum = pseudo(from, to, protocol, len(message))
+	}
+	binary.BigEndian.PutUint16(message[2:], checksum(sum, message))
+	return frame{false, data}
+}
+
+// pseudo sums what a checksum covers of the IP header.
+func pseudo(from, to netip.Addr, protocol uint8, size int) uint32 {
+	return sum(sum(uint32(protocol)+uint32(size), from.AsSlice()), to.AsSlice())
+}
+
+func sum(sum uint32, data []byte) uint32 {
+	for ; len(data) > 1; data = data[2:] {
+		sum += uint32(binary.BigEndian.Uint16(data))
+	}
+	if len(data) == 1 {
+		sum += uint32(data[0]) << 8
+	}
+	return sum
+}
+
+// checksum is the internet's, begun with a sum.
+func checksum(begun uint32, data []byte) uint16 {
+	total := sum(begun, data)
+	for total > 0xffff {
+		total = total>>16 + total&0xffff
+	}
+	return ^uint16(total)
+}

@@ -1,0 +1,464 @@
+package network
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+	"unsafe"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+)
+
+// The kernel plays both ends: a guest that is resumed is a network namespace whose
+// sockets are set back to what they were, which the kernel can do (TCP_REPAIR).
+
+// place is a network namespace with an end of a connection in it.
+type place struct {
+	t  *testing.T
+	ns netns.NsHandle
+}
+
+// within runs f on a thread that is in the namespace, and ends with it.
+func (p place) within(f func() error) {
+	p.t.Helper()
+	done := make(chan error, 1)
+	go func() {
+		runtime.LockOSThread()
+		done <- errors.Join(netns.Set(p.ns), f())
+	}()
+	if err := <-done; err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+func newPlace(t *testing.T) place {
+	t.Helper()
+	p := place{t: t}
+	done := make(chan error, 1)
+	go func() {
+		runtime.LockOSThread()
+		var err error
+		p.ns, err = netns.New()
+		if err == nil {
+			var lo netlink.Link
+			if lo, err = netlink.LinkByName("lo"); err == nil {
+				err = netlink.LinkSetUp(lo)
+			}
+		}
+		done <- err
+	}()
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { p.ns.Close() })
+	return p
+}
+
+// world is a host with a bridge, and a guest and a client on that.
+type world struct{ host, guest, client place }
+
+const guestTap, clientPort = "tap0", "port0"
+
+var addresses = map[string][]string{"guest": {"10.9.0.2/24", "fd09::2/64"}, "client": {"10.9.0.3/24", "fd09::3/64"}}
+
+func newWorld(t *testing.T) *world {
+	t.Helper()
+	w := &world{newPlace(t), newPlace(t), newPlace(t)}
+	w.host.within(func() error {
+		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}
+		if err := errors.Join(netlink.LinkAdd(bridge), netlink.LinkSetUp(bridge)); err != nil {
+			return err
+		}
+		for name, p := range map[string]place{guestTap: w.guest, clientPort: w.client} {
+			port := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "eth0", PeerNamespace: netlink.NsFd(p.ns)}
+			if err := errors.Join(netlink.LinkAdd(port), netlink.LinkSetMaster(port, bridge), netlink.LinkSetUp(port)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	for name, p := range map[string]place{"guest": w.guest, "client": w.client} {
+		p.within(func() error {
+			card, err := netlink.LinkByName("eth0")
+			if err != nil {
+				return err
+			}
+			for _, text := range addresses[name] {
+				addr, err := netlink.ParseAddr(text)
+				if err != nil {
+					return err
+				}
+				addr.Flags = unix.IFA_F_NODAD
+				if err := netlink.AddrAdd(card, addr); err != nil {
+					return err
+				}
+			}
+			return netlink.LinkSetUp(card)
+		})
+	}
+	return w
+}
+
+// connected is an open connection, with the end in the guest as the kernel has it.
+type connected struct {
+	t      *testing.T
+	world  *world
+	client *net.TCPConn
+	guest  *os.File
+	saved  saved
+}
+
+// saved is the guest's end at a checkpoint.
+type saved struct {
+	sent, received int // queue numbers
+	stamp          int
+	window         [20]byte
+	info           unix.TCPInfo
+	local, remote  unix.Sockaddr
+}
+
+func (w *world) connect(t *testing.T, network int) *connected {
+	t.Helper()
+	c := &connected{t: t, world: w}
+	address := strings.Split(addresses["guest"][network], "/")[0]
+	var listener *net.TCPListener
+	w.guest.within(func() (err error) {
+		listener, err = net.ListenTCP("tcp", &net.TCPAddr{IP: net.ParseIP(address)})
+		return err
+	})
+	defer listener.Close()
+	w.client.within(func() (err error) {
+		c.client, err = net.DialTCP("tcp", nil, listener.Addr().(*net.TCPAddr))
+		return err
+	})
+	t.Cleanup(func() { c.client.Close() })
+	accepted, err := listener.AcceptTCP()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+	if c.guest, err = accepted.File(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.guest.Close() })
+	return c
+}
+
+func (c *connected) must(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// Words of TCP_REPAIR and of its queues.
+const (
+	repairOn, repairQuietly = 1, -1
+	queueReceived           = 1
+	queueSent               = 2
+)
+
+func (c *connected) option(fd, name int) int {
+	c.t.Helper()
+	value, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, name)
+	c.must(err)
+	return value
+}
+
+func (c *connected) set(fd, name, value int) {
+	c.t.Helper()
+	c.must(unix.SetsockoptInt(fd, unix.IPPROTO_TCP, name, value))
+}
+
+// checkpoint keeps the guest's end as it is.
+func (c *connected) checkpoint() {
+	c.t.Helper()
+	fd := int(c.guest.Fd())
+	c.set(fd, unix.TCP_REPAIR, repairOn)
+	c.set(fd, unix.TCP_REPAIR_QUEUE, queueSent)
+	c.saved.sent = c.option(fd, unix.TCP_QUEUE_SEQ)
+	c.set(fd, unix.TCP_REPAIR_QUEUE, queueReceived)
+	c.saved.received = c.option(fd, unix.TCP_QUEUE_SEQ)
+	c.saved.stamp = c.option(fd, unix.TCP_TIMESTAMP)
+	size := uint32(len(c.saved.window))
+	if _, _, failed := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW,
+		uintptr(unsafe.Pointer(&c.saved.window)), uintptr(unsafe.Pointer(&size)), 0); failed != 0 {
+		c.t.Fatal(failed)
+	}
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	c.must(err)
+	c.saved.info = *info
+	c.saved.local, err = unix.Getsockname(fd)
+	c.must(err)
+	c.saved.remote, err = unix.Getpeername(fd)
+	c.must(err)
+	c.set(fd, unix.TCP_REPAIR, repairQuietly)
+}
+
+// lose ends the guest's end, and the client does not hear of it.
+func (c *connected) lose() {
+	c.t.Helper()
+	c.set(int(c.guest.Fd()), unix.TCP_REPAIR, repairOn)
+	c.must(c.guest.Close())
+}
+
+// resume makes the guest's end what it was at the checkpoint.
+func (c *connected) resume() {
+	c.t.Helper()
+	family := unix.AF_INET
+	if _, six := c.saved.local.(*unix.SockaddrInet6); six {
+		family = unix.AF_INET6
+	}
+	c.world.guest.within(func() error {
+		fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		c.guest = os.NewFile(uintptr(fd), "guest")
+		c.set(fd, unix.TCP_REPAIR, repairOn)
+		c.must(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
+		c.must(unix.Bind(fd, c.saved.local))
+		c.set(fd, unix.TCP_REPAIR_QUEUE, queueSent)
+		c.set(fd, unix.TCP_QUEUE_SEQ, c.saved.sent)
+		c.set(fd, unix.TCP_REPAIR_QUEUE, queueReceived)
+		c.set(fd, unix.TCP_QUEUE_SEQ, c.saved.received)
+		c.must(unix.Connect(fd, c.saved.remote))
+		// Options as pairs of a code and a value: segment size, window scale, SACK, timestamps.
+		var options []byte
+		for _, o := range [][2]uint32{{2, c.saved.info.Snd_mss}, {3, 7 | 7<<16}, {4, 0}, {8, 0}} {
+			options = binary.NativeEndian.AppendUint32(options, o[0])
+			options = binary.NativeEndian.AppendUint32(options, o[1])
+		}
+		c.must(unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR_OPTIONS, string(options)))
+		c.set(fd, unix.TCP_TIMESTAMP, c.saved.stamp)
+		c.must(unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_REPAIR_WINDOW, string(c.saved.window[:])))
+		c.set(fd, unix.TCP_REPAIR, repairQuietly)
+		return unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 5})
+	})
+}
+
+// say has bytes go from one end to the other, and be read there.
+func (c *connected) say(from io.Writer, to io.Reader, text string) {
+	c.t.Helper()
+	_, err := io.WriteString(from, text)
+	c.must(err)
+	c.hears(to, text)
+}
+
+func (c *connected) hears(to io.Reader, text string) {
+	c.t.Helper()
+	got := make([]byte, len(text))
+	if _, err := io.ReadFull(to, got); err != nil || string(got) != text {
+		c.t.Fatalf("heard %q, %v, instead of %q", got, err, text)
+	}
+}
+
+// cable joins the guest's card to the bridge, or takes it off.
+func (w *world) cable(up bool) {
+	w.host.within(func() error {
+		tap, err := netlink.LinkByName(guestTap)
+		if err != nil {
+			return err
+		}
+		bridge, err := netlink.LinkByName("br0")
+		if err == nil && up {
+			return netlink.LinkSetMaster(tap, bridge)
+		}
+		return errors.Join(err, netlink.LinkSetNoMaster(tap))
+	})
+}
+
+// run runs a watch on the host until the test ends, and returns once it listens.
+func (w *world) run(t *testing.T, resumed *Resumed) *Watch {
+	t.Helper()
+	watch := New(Config{Taps: []string{"", guestTap}, Resumed: resumed, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	ctx, cancel := context.WithCancel(t.Context())
+	done, began := make(chan struct{}), make(chan struct{})
+	watch.open = func(tap string, all bool) (s *socket, err error) {
+		defer close(began)
+		w.host.within(func() error { s, err = listen(tap, all); return err })
+		return s, err
+	}
+	go func() {
+		defer close(done)
+		watch.Run(ctx)
+	}()
+	t.Cleanup(func() { cancel(); <-done })
+	<-began
+	return watch
+}
+
+// knows waits until a watch has heard of so many connections, and gives its list.
+func (w *Watch) knows(t *testing.T, number int) []byte {
+	t.Helper()
+	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(time.Millisecond) {
+		list := w.List()
+		open, err := connectionsDecode(list)
+		if err == nil && len(open[1]) == number {
+			return list
+		}
+		if time.Now().After(deadline) {
+			t.Fatalf("it knows %d connections, %v", len(open[1]), err)
+		}
+	}
+}
+
+func isReset(err error) bool {
+	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+}
+
+// A guest is resumed from a moment before the last that its clients know of.
+func TestResume(t *testing.T) {
+	for network, name := range []string{"IPv4", "IPv6"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := newWorld(t)
+			before := w.run(t, nil)
+			var all []*connected
+			for range 6 {
+				all = append(all, w.connect(t, network))
+			}
+			idle, answered, busy, asked, late, closed := all[0], all[1], all[2], all[3], all[4], all[5]
+			for _, c := range all {
+				c.say(c.client, c.guest, "request")
+				c.say(c.guest, c.client, "answer")
+				c.checkpoint()
+			}
+			// What the guest forgets, the last two as a whole.
+			unknown, refused := w.connect(t, network), w.connect(t, network)
+			for _, c := range []*connected{unknown, refused} {
+				c.say(c.client, c.guest, "request")
+			}
+			list := before.knows(t, len(all)+2)
+			answered.say(answered.guest, answered.client, "more")
+			busy.say(busy.guest, busy.client, "more")
+			asked.say(asked.client, asked.guest, "select")
+			closed.must(closed.client.Close())
+			time.Sleep(100 * time.Millisecond) // acknowledgements that wait
+			w.cable(false)
+			for _, c := range append([]*connected{unknown, refused}, all...) {
+				c.lose()
+			}
+			w.guest.within(func() error { // as the server does that forgot this client
+				again, err := net.Listen("tcp", unknown.client.RemoteAddr().String())
+				t.Cleanup(func() { again.Close() })
+				return err
+			})
+			_, err := late.client.Write([]byte("late"))
+			late.must(err)
+			_, err = busy.client.Write([]byte("next"))
+			busy.must(err)
+			time.Sleep(1700 * time.Millisecond) // the clients will not send again by themselves before the judge loses patience
+			for _, c := range all {
+				c.resume()
+			}
+			w.cable(true)
+			var ended atomic.Int64
+			t.Cleanup(func() { // when the watch has ended
+				if n := ended.Load(); n < 3 {
+					t.Errorf("it is told that %d connections were ended", n)
+				}
+			})
+			resumed := time.Now()
+			w.run(t, &Resumed{Open: list, Running: func(context.Context) error { return nil }, Ended: func(n int) { ended.Add(int64(n)) }})
+			late.hears(late.guest, "late") // or it would be taken for broken
+			for _, c := range []*connected{answered, busy, asked} {
+				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))
+				if _, err := c.client.Read(make([]byte, 1)); !isReset(err) {
+					t.Errorf("the client reads %v", err)
+				}
+				if _, err := c.guest.Read(make([]byte, 1)); !isReset(err) {
+					t.Errorf("the guest reads %v", err)
+				}
+				t.Logf("at an end after %v", time.Since(resumed))
+			}
+			for _, c := range []*connected{unknown, refused} {
+				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))
+				if _, err := c.client.Read(make([]byte, 1)); !isReset(err) {
+					t.Errorf("a client that the guest has forgotten reads %v", err)
+				}
+			}
+			if took := time.Since(resumed); took > 3*time.Second { // of a busy machine
+				t.Errorf("it took %v", took)
+			}
+			if _, err := closed.guest.Read(make([]byte, 1)); err != nil && !isReset(err) {
+				t.Errorf("the client has closed, and the guest reads %v", err)
+			}
+			for _, c := range []*connected{idle, late} {
+				c.say(c.client, c.guest, "request")
+				c.say(c.guest, c.client, "answer")
+			}
+		})
+	}
+}
+
+// What the kernel lets through is read as it was sent, whichever way it passes the tap,
+// with the tags that the kernel takes out.
+func TestSocket(t *testing.T) {
+	w := newWorld(t)
+	w.connect(t, 0) // the bridge takes a moment before it forwards
+	on := func(p place, name string, all bool) (s *socket) {
+		p.within(func() (err error) { s, err = listen(name, all); return err })
+		t.Cleanup(func() { s.close() })
+		return s
+	}
+	guest, client := on(w.guest, "eth0", true), on(w.client, "eth0", true)
+	everything, selection := on(w.host, guestTap, true), on(w.host, guestTap, false)
+	const bare = 400 // the kernel drops what waits for a busy processor from 1000 on
+	send := func(from *socket, k known, toGuest bool) {
+		for i := range uint32(bare + 1) {
+			flags := uint8(flagACK)
+			if i == bare {
+				flags |= flagFIN
+			}
+			f := tell(k.flow, k.link, toGuest, flags, i, 0)
+			f.toGuest = true // out of that card
+			if err := from.send(f); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	hear := func(s *socket, k known, toGuest bool) (heard int) {
+		for {
+			seg, ok, err := s.next(time.Now().Add(5 * time.Second))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !ok || seg.client.Port() != k.client.Port() {
+				continue
+			}
+			if heard++; seg.flow != k.flow || seg.link != k.link || seg.fromGuest == toGuest {
+				t.Fatalf("heard %+v", seg)
+			}
+			if seg.has(flagFIN) {
+				return heard
+			}
+		}
+	}
+	for _, k := range []known{one, six} {
+		for toGuest, from := range map[bool]*socket{true: client, false: guest} {
+			send(from, k, toGuest)
+			if n := hear(everything, k, toGuest); n != bare+1 {
+				t.Errorf("of %d segments %d are heard", bare+1, n)
+			}
+			if n := hear(selection, k, toGuest); k.tags == one.tags && n > 8*bare/oneOf {
+				t.Errorf("a selection has %d segments", n)
+			}
+		}
+	}
+	if everything.missed() || selection.missed() {
+		t.Error("segments were missed")
+	}
+}

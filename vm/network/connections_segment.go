@@ -1,0 +1,162 @@
+package network
+
+import (
+	"encoding/binary"
+	"net/netip"
+)
+
+// flow names a connection on one card.
+type flow struct {
+	tags          [2]tag // the outer one first; zero: none
+	guest, client netip.AddrPort
+}
+
+// tag is a VLAN tag without its priority, which may differ between the directions.
+type tag struct{ protocol, id uint16 }
+
+type mac [6]byte
+
+// link is how the two ends reach each other on the card's network.
+type link struct{ guestMAC, clientMAC mac }
+
+// segment is what counts of a TCP segment.
+type segment struct {
+	flow
+	link
+	fromGuest bool
+	flags     uint8
+	seq, ack  uint32
+	length    uint32 // of its data
+}
+
+// Flags of TCP.
+const (
+	flagFIN = 1 << iota
+	flagSYN
+	flagRST
+	_
+	flagACK
+)
+
+func (s segment) has(flags uint8) bool { return s.flags&flags != 0 }
+
+// end is the sequence number that follows the segment.
+func (s segment) end() uint32 {
+	end := s.seq + s.length
+	if s.has(flagSYN) {
+		end++
+	}
+	if s.has(flagFIN) {
+		end++
+	}
+	return end
+}
+
+// bare says that the segment carries nothing but an acknowledgement: then its sequence
+// number is that of the next byte that its sender has never sent.
+func (s segment) bare() bool { return s.length == 0 && s.flags&(flagSYN|flagFIN|flagRST) == 0 }
+
+// after compares sequence numbers, which begin anew after the highest.
+func after(a, b uint32) bool { return int32(a-b) > 0 }
+
+const (
+	typeIPv4   = 0x0800
+	typeIPv6   = 0x86dd
+	typeVLAN   = 0x8100
+	typeVLANs  = 0x88a8 // of a provider
+	ethernet   = 14
+	headerIPv4 = 20
+	headerIPv6 = 40
+	headerTCP  = 20
+	tcp        = 6
+)
+
+// connectionsParse reads the head of an Ethernet frame that was size bytes long. Whatever is no
+// whole TCP segment is not ok.
+func connectionsParse(frame []byte, size int, fromGuest bool) (s segment, ok bool) {
+	if len(frame) < ethernet {
+		return s, false
+	}
+	size = max(size, len(frame))
+	target, source := mac(frame[0:6]), mac(frame[6:12])
+	kind, rest := binary.BigEndian.Uint16(frame[12:]), frame[ethernet:]
+	for i := 0; kind == typeVLAN || kind == typeVLANs; i++ {
+		if i == len(s.tags) || len(rest) < 4 {
+			return s, false
+		}
+		s.tags[i] = tag{kind, binary.BigEndian.Uint16(rest) & 0xfff}
+		kind, rest = binary.BigEndian.Uint16(rest[2:]), rest[4:]
+	}
+	size -= len(frame) - len(rest)
+	var from, to netip.Addr
+	var head []byte
+	var length int
+	switch kind {
+	case typeIPv4:
+		from, to, head, length, ok = parseIPv4(rest, size)
+	case typeIPv6:
+		from, to, head, length, ok = parseIPv6(rest, size)
+	}
+	if !ok || len(head) < headerTCP {
+		return s, false
+	}
+	offset := int(head[12]>>4) * 4
+	if offset < headerTCP || offset > length {
+		return s, false
+	}
+	source16, target16 := binary.BigEndian.Uint16(head), binary.BigEndian.Uint16(head[2:])
+	s.guest, s.client = netip.AddrPortFrom(to, target16), netip.AddrPortFrom(from, source16)
+	s.link = link{target, source}
+	if s.fromGuest = fromGuest; fromGuest {
+		s.guest, s.client, s.link = s.client, s.guest, link{source, target}
+	}
+	s.seq, s.ack = binary.BigEndian.Uint32(head[4:]), binary.BigEndian.Uint32(head[8:])
+	s.flags, s.length = head[13], uint32(length-offset)
+	return s, true
+}
+
+// parseIPv4 gives the head of the TCP segment in a packet, and how long the segment is.
+func parseIPv4(packet []byte, size int) (from, to netip.Addr, head []byte, length int, ok bool) {
+	if len(packet) < headerIPv4 || packet[0]>>4 != 4 || packet[9] != tcp {
+		return from, to, nil, 0, false
+	}
+	offset, total := int(packet[0]&15)*4, int(binary.BigEndian.Uint16(packet[2:]))
+	if total == 0 { // longer than the field can say
+		total = size
+	}
+	const moreOrLater = 0x3fff // fragments: TCP makes none
+	if offset < headerIPv4 || offset > len(packet) || total < offset || binary.BigEndian.Uint16(packet[6:])&moreOrLater != 0 {
+		return from, to, nil, 0, false
+	}
+	return netip.AddrFrom4([4]byte(packet[12:16])), netip.AddrFrom4([4]byte(packet[16:20])), packet[offset:], total - offset, true
+}
+
+// parseIPv6 is parseIPv4 for IPv6, and steps over the headers between.
+func parseIPv6(packet []byte, size int) (from, to netip.Addr, head []byte, length int, ok bool) {
+	if len(packet) < headerIPv6 || packet[0]>>4 != 6 {
+		return from, to, nil, 0, false
+	}
+	next, length := packet[6], int(binary.BigEndian.Uint16(packet[4:]))
+	if length == 0 { // longer than the field can say
+		length = size - headerIPv6
+	}
+	from, to = netip.AddrFrom16([16]byte(packet[8:24])), netip.AddrFrom16([16]byte(packet[24:40]))
+	for head = packet[headerIPv6:]; next != tcp; {
+		if len(head) < 8 {
+			return from, to, nil, 0, false
+		}
+		skip := 8 * (int(head[1]) + 1)
+		switch next {
+		case 0, 43, 60, 135, 139, 140: // options, routing, mobility, host identity
+		case 51: // authentication counts in other units
+			skip = 4 * (int(head[1]) + 2)
+		default: // also fragments, which TCP makes none of
+			return from, to, nil, 0, false
+		}
+		if skip > len(head) {
+			return from, to, nil, 0, false
+		}
+		next, head, length = head[0], head[skip:], length-skip
+	}
+	return from, to, head, length, length >= 0
+}

@@ -1,0 +1,184 @@
+package network
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+)
+
+// space is a service's namespace on this host.
+type space struct {
+	Place
+	handle netns.NsHandle
+	port   string // on the bridge
+	card   netlink.Link
+	mac    net.HardwareAddr
+	arp    *os.File
+	seen   map[netip.AddrPort]bool // instances that have answered
+}
+
+// elsewhere runs f on a thread that it may take to another namespace.
+func elsewhere(f func() error) error {
+	runtime.LockOSThread()
+	if unix.Gettid() == unix.Getpid() {
+		// The first thread stands for the process in /proc/net. While it is held, a goroutine gets another.
+		defer runtime.UnlockOSThread()
+		done := make(chan error)
+		go func() { done <- elsewhere(f) }()
+		return <-done
+	}
+	home, err := netns.Get()
+	if err == nil {
+		defer home.Close()
+		err = f()
+		if lost := netns.Set(home); lost != nil {
+			return lost // the thread ends with its goroutine
+		}
+	}
+	runtime.UnlockOSThread()
+	return err
+}
+
+func (s *space) inside(f func() error) error {
+	return elsewhere(func() error {
+		if err := netns.Set(s.handle); err != nil {
+			return err
+		}
+		return f()
+	})
+}
+
+func spreadOpen(node string, place Place) (_ *space, err error) {
+	sum := sha256.Sum256(fmt.Append(nil, node, place.Address.Addr()))
+	s := &space{Place: place, port: fmt.Sprintf("%s%x", ServicePort, place.Address.Addr().As4()), mac: slices.Concat(maker, sum[:4]), seen: map[netip.AddrPort]bool{}}
+	if err := elsewhere(func() (err error) { s.handle, err = netns.New(); return err }); err != nil {
+		return nil, fmt.Errorf("make a network namespace: %w", err)
+	}
+	defer func() {
+		if err != nil {
+			s.close()
+		}
+	}()
+	if err := Cable(s.port, s.Bridge, int(s.handle), s.mac); err != nil {
+		return nil, err
+	}
+	return s, s.inside(func() (err error) {
+		if s.card, err = netlink.LinkByName("eth0"); err != nil {
+			return err
+		}
+		for name, value := range map[string]string{"ip_forward": "1", "conf/all/send_redirects": "0", "conf/eth0/send_redirects": "0"} {
+			err = cmp.Or(err, os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0))
+		}
+		_ = os.WriteFile("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", []byte("1"), 0) // it may have none
+		fd, failed := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+		if failed != nil {
+			return failed
+		}
+		s.arp = os.NewFile(uintptr(fd), "ARP")
+		return cmp.Or(err, netlink.LinkSetUp(s.card), unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16([]byte{8, 6}), Ifindex: s.card.Attrs().Index}))
+	})
+}
+
+func (s *space) close() {
+	_ = netlink.LinkDel(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: s.port}}) // else it goes with the namespace
+	_, _ = s.arp.Close(), s.handle.Close()
+}
+
+// ask asks who has the address, and listens for a round. announce: it says first that it is here.
+func (s *space) ask(announce bool) (h heard, err error) {
+	if port, err := netlink.LinkByName(s.port); err != nil || port.Attrs().MasterIndex == 0 || port.Attrs().Flags&net.FlagUp == 0 {
+		return h, fmt.Errorf("it is off the bridge %s", s.Bridge)
+	}
+	address := s.Address.Addr().AsSlice()
+	request := func(from []byte) {
+		// What a bridge drops is as if nobody answered.
+		_, _ = s.arp.Write(slices.Concat(bytes.Repeat([]byte{0xff}, 6), s.mac, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, 1}, s.mac, from, make([]byte, 6), address))
+	}
+	if request(make([]byte, 4)); announce {
+		request(address)
+	}
+	frame, end := make([]byte, 64), time.Now().Add(round)
+	for err = s.arp.SetDeadline(end); err == nil; {
+		var n int
+		if n, err = s.arp.Read(frame); n < 42 {
+			continue
+		}
+		switch mac, from, to := frame[22:28], frame[28:32], frame[38:42]; {
+		case bytes.Equal(mac, s.mac):
+		case bytes.Equal(from, address):
+			h.holder = slices.Clone(mac)
+		case spreadOurs(mac) && bytes.Equal(from, make([]byte, 4)) && bytes.Equal(to, address):
+			h.rival = slices.Clone(mac)
+		}
+	}
+	if h.late = time.Since(end) > round; errors.Is(err, os.ErrDeadlineExceeded) {
+		err = s.arp.SetDeadline(time.Time{})
+	}
+	return h, err
+}
+
+// hold takes the address, or lets it go.
+func (s *space) hold(here bool) error {
+	address := &netlink.Addr{IPNet: &net.IPNet{IP: s.Address.Addr().AsSlice(), Mask: net.CIDRMask(s.Address.Bits(), 32)}}
+	return s.inside(func() error {
+		if !here {
+			return netlink.AddrDel(s.card, address)
+		}
+		if err := netlink.AddrAdd(s.card, address); err != nil || !s.Gateway.IsValid() {
+			return err
+		}
+		return netlink.RouteReplace(&netlink.Route{Gw: s.Gateway.AsSlice(), LinkIndex: s.card.Attrs().Index})
+	})
+}
+
+// route has new connections go to these instances in turn, in one step. They see the service's address
+// as their client's, so that their answers come this way.
+func (s *space) route(instances []netip.AddrPort) error {
+	c := &nftables.Conn{}
+	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: "vmctl"})
+	in := c.AddChain(&nftables.Chain{Name: "in", Table: table, Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityNATDest})
+	out := c.AddChain(&nftables.Chain{Name: "out", Table: table, Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource})
+	c.FlushTable(table)
+	c.AddRule(&nftables.Rule{Table: table, Chain: out, Exprs: []expr.Any{&expr.Masq{}}})
+	c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{ // it is nobody's router
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: s.Address.Addr().AsSlice()},
+		&expr.Verdict{Kind: expr.VerdictDrop},
+	}})
+	left := map[uint16]uint32{}
+	for _, one := range instances {
+		left[one.Port()]++
+	}
+	for _, one := range instances {
+		c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{
+			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Register: 1, Data: []byte{unix.IPPROTO_TCP}},
+			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, &expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint16(nil, one.Port())},
+			&expr.Numgen{Register: 1, Modulus: left[one.Port()], Type: unix.NFT_NG_INCREMENTAL}, &expr.Cmp{Register: 1, Data: make([]byte, 4)},
+			&expr.Immediate{Register: 1, Data: one.Addr().AsSlice()}, &expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
+		}})
+		left[one.Port()]--
+	}
+	if len(instances) == 0 { // a client tries again what is not answered, and gives up what is refused
+		c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{
+			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Register: 1, Data: []byte{unix.IPPROTO_TCP}}, &expr.Verdict{Kind: expr.VerdictDrop},
+		}})
+	}
+	if err := s.inside(c.Flush); err != nil {
+		return fmt.Errorf("have nftables spread connections: %w", err)
+	}
+	return nil
+}

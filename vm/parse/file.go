@@ -1,0 +1,196 @@
+package parse
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"reflect"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"vmctl/vm/redact"
+)
+
+// ErrEmpty says that there is nothing in a file.
+var ErrEmpty = errors.New("the file is empty")
+
+// Problems are all that is wrong with a file, each with its line.
+type Problems []string
+
+func (p Problems) Error() string { return strings.Join(p, "\n  ") }
+
+// Words are how people speak of the Go types that a file is read into, by the types' names.
+type Words struct {
+	Parts map[string]string // of a struct: what has its fields, such as "a disk"
+	Kinds map[string]string // of any type: what is expected where a field has it
+	Else  map[string]string // what others call a field at the top: ours
+}
+
+// kinds are those of plain types.
+var kinds = map[string]string{
+	"int": "a whole number", "float64": "a number", "bool": "true or false", "string": "text", "[]string": "a list of words",
+	"map[string]string": "a mapping (name: value)",
+}
+
+// Read reads a file, which is one document in YAML or JSON, into a struct. What the file
+// does not name stays as it is. The input is untrusted: bounds.go has its limits.
+func Read(data []byte, into any, words Words) error {
+	reading.Lock()
+	defer reading.Unlock()
+	err := read(UTF8(data), into, words)
+	if problems, ok := errors.AsType[Problems](err); ok {
+		secrets := redact.Find(string(UTF8(data)))
+		for i, problem := range problems { // they quote the file
+			problems[i] = redact.Text(redact.Values(problem, secrets))
+		}
+		return problems.shortened()
+	}
+	return err
+}
+
+// reading keeps the memory of parallel requests from adding up.
+var reading sync.Mutex
+
+func read(data []byte, into any, words Words) error {
+	if err := CheckSize(data); err != nil {
+		return err
+	}
+	decoder := yaml.NewDecoder(bytes.NewReader(data))
+	var document, more yaml.Node
+	if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
+		return ErrEmpty
+	} else if err != nil {
+		return Problems{cmp.Or(syntax(data), inOrder.Replace(strings.TrimPrefix(err.Error(), "yaml: ")))}
+	}
+	if said := syntax(data); said != "" && document.Content[0].Kind == yaml.ScalarNode {
+		return Problems{said}
+	}
+	if err := decoder.Decode(&more); err == nil {
+		return Problems{fmt.Sprintf("line %d: a second YAML document begins here: put all into the first one, or into a file of its own", more.Line)}
+	} else if !errors.Is(err, io.EOF) {
+		return Problems{"the file goes on behind its end: begin its words in the same column, and leave out `---` and `...`"}
+	}
+	if err := checkShape(&document); err != nil {
+		return err
+	}
+	top := reflect.TypeOf(into).Elem()
+	r := reader{words: words, top: top, seen: map[*yaml.Node]bool{}}
+	r.read(document.Content[0], top, "")
+	var typed *yaml.TypeError
+	if err := document.Decode(into); errors.As(err, &typed) {
+		for _, text := range typed.Errors {
+			r.problems = append(r.problems, words.plain(text))
+		}
+	} else if err != nil {
+		r.problems = append(r.problems, strings.TrimPrefix(err.Error(), "yaml: "))
+	}
+	if len(r.problems) > 0 {
+		return r.problems
+	}
+	return nil
+}
+
+var wrongKind = regexp.MustCompile("^(line \\d+: )cannot unmarshal !!\\w+ ?(`.*`)? ?into (\\S+)$")
+
+// plain says in the words of people what the decoder found.
+func (w Words) plain(text string) string {
+	all := maps.Clone(kinds)
+	maps.Copy(all, w.Kinds)
+	if m := wrongKind.FindStringSubmatch(text); m != nil && all[m[3]] != "" {
+		return m[1] + strings.TrimPrefix(m[2]+": ", ": ") + all[m[3]] + " is expected here"
+	}
+	return text
+}
+
+// reader looks for fields that are unknown, and has values say what the decoder reads.
+type reader struct {
+	words    Words
+	top      reflect.Type
+	seen     map[*yaml.Node]bool // an alias may name a node many times
+	problems Problems
+}
+
+func (r *reader) add(line int, format string, args ...any) {
+	r.problems = append(r.problems, fmt.Sprintf("line %d: ", line)+fmt.Sprintf(format, args...))
+}
+
+var decodes = reflect.TypeFor[yaml.Unmarshaler]()
+
+// read looks at what is read into a type; field is the name that it has in the file.
+func (r *reader) read(node *yaml.Node, typ reflect.Type, field string) {
+	if node.Kind == yaml.AliasNode {
+		node = node.Alias
+	}
+	if typ.Kind() == reflect.Pointer {
+		typ = typ.Elem()
+	}
+	if r.seen[node] || reflect.PointerTo(typ).Implements(decodes) {
+		return
+	}
+	r.seen[node] = true
+	switch {
+	case node.Kind == yaml.ScalarNode:
+		r.value(node, typ, field)
+	case node.Kind == yaml.SequenceNode && typ.Kind() == reflect.Slice:
+		for _, item := range node.Content {
+			r.read(item, typ.Elem(), field)
+		}
+	case node.Kind == yaml.MappingNode && typ.Kind() == reflect.Struct:
+		known := fields(typ)
+		for i := 0; i+1 < len(node.Content); i += 2 {
+			key := node.Content[i]
+			if of, ok := known[key.Value]; ok {
+				r.read(node.Content[i+1], of, key.Value)
+			} else if key.ShortTag() != "!!merge" {
+				like := ""
+				if len(r.problems) < maxProblems { // later problems are only counted
+					like = meant(key.Value, typ, r.top)
+				}
+				if ours := r.words.Else[key.Value]; ours != "" && typ == r.top {
+					like = "; use `" + ours + "`"
+				}
+				r.add(key.Line, "unknown field %q of %s%s", key.Value, r.words.Parts[typ.Name()], like)
+			}
+		}
+	}
+}
+
+// value rewrites a value that people may write in more ways than the decoder knows. One
+// that cannot be read is taken out, so that it is told of once.
+func (r *reader) value(node *yaml.Node, typ reflect.Type, field string) {
+	if node.ShortTag() == "!!null" {
+		return
+	}
+	var err error
+	quoted := node.ShortTag() == "!!str"
+	switch {
+	case typ == reflect.TypeFor[time.Duration]():
+		var span time.Duration
+		span, err = Duration(node.Value)
+		*node = yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: span.String(), Line: node.Line}
+	case typ.Kind() == reflect.Float64 && quoted && strings.HasSuffix(field, seconds):
+		var span time.Duration
+		span, err = Duration(node.Value)
+		*node = yaml.Node{Kind: yaml.ScalarNode, Value: strconv.FormatFloat(span.Seconds(), 'g', -1, 64), Line: node.Line}
+	case typ.Kind() == reflect.Bool:
+		var on bool
+		on, err = Switch(node.Value)
+		*node = yaml.Node{Kind: yaml.ScalarNode, Tag: "!!bool", Value: strconv.FormatBool(on), Line: node.Line}
+	case quoted && (typ.Kind() == reflect.Int || typ.Kind() == reflect.Float64):
+		if _, bad := strconv.ParseFloat(node.Value, 64); bad == nil {
+			node.Tag, node.Style = "", 0
+		}
+	}
+	if err != nil {
+		r.add(node.Line, "%s: %v", field, err)
+		node.Tag, node.Value = "!!null", "null"
+	}
+}

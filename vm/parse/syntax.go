@@ -1,0 +1,33 @@
+package parse
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"unicode/utf8"
+)
+
+// unspaced is a word whose colon no plain blank follows; a telephone likes to write
+// another kind.
+var unspaced = regexp.MustCompile(`^ *(?:- +)?([\w-]+):([^ /\r]+)`)
+
+// inOrder has the parser's words say what to do.
+var inOrder = strings.NewReplacer(
+	"mapping values are not allowed in this context", "begin words that belong together in the same column, and put a value that has a colon and a blank into quotes",
+)
+
+// syntax says of a file that is no YAML what people most often did; empty: something else.
+func syntax(data []byte) string {
+	for i, line := range strings.Split(string(data), "\n") {
+		if !utf8.ValidString(line) {
+			return fmt.Sprintf("line %d: %q is not UTF-8: save the file in that encoding", i+1, strings.TrimSpace(line))
+		}
+		if words := strings.TrimLeft(line, " "); strings.HasPrefix(words, "\t") && strings.TrimSpace(words) != "" {
+			return fmt.Sprintf("line %d: a tab stands before the words: write blanks instead", i+1)
+		}
+		if m := unspaced.FindStringSubmatch(line); m != nil {
+			return fmt.Sprintf("line %d: write a plain blank behind the colon: `%s: %s`", i+1, m[1], strings.Trim(m[2], "\u00a0\u202f\u2009"))
+		}
+	}
+	return ""
+}

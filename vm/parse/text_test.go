@@ -1,0 +1,113 @@
+package parse
+
+import (
+	"encoding/binary"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+	"unicode/utf16"
+)
+
+func TestDuration(t *testing.T) {
+	for text, want := range map[string]time.Duration{
+		"120": 2 * time.Minute, "0.5": 500 * time.Millisecond, "0": 0, "7d": 7 * day, "1d12h": 36 * time.Hour, "1.5d": 36 * time.Hour,
+		"500ms": 500 * time.Millisecond, " 5m ": 5 * time.Minute, "-3s": -3 * time.Second,
+	} {
+		if got, err := Duration(text); err != nil || got != want {
+			t.Errorf("%q: %v, %v; want %v", text, got, err, want)
+		}
+	}
+	for _, text := range []string{"", "d", "soon", "5 minutes", "1d-2h", "NaN", "inf", "1e30", "200000d", "3x"} {
+		if got, err := Duration(text); err == nil || !strings.Contains(err.Error(), "is not a time such as") {
+			t.Errorf("%q: %v, %v", text, got, err)
+		}
+	}
+}
+
+type part struct {
+	Wait time.Duration     `yaml:"wait"`
+	More map[string]string `yaml:"more"`
+}
+
+type whole struct {
+	Name  string `yaml:"name"`
+	Count int    `yaml:"count"`
+	On    *bool  `yaml:"on-start"`
+	Part  *part  `yaml:"part"`
+	Parts []part `yaml:"parts"`
+	Kept  string `yaml:"-"`
+}
+
+func TestRead(t *testing.T) {
+	w := whole{Name: "as it was"}
+	err := Read([]byte("---\ncount: \"2\"\non-start: yes\npart: {wait: 120, more: {a: 1}}\nparts: [&x {wait: 7d}, *x]\n"), &w, Words{})
+	if err != nil || w.Name != "as it was" || w.Count != 2 || !*w.On || w.Part.Wait != 2*time.Minute || w.Part.More["a"] != "1" || len(w.Parts) != 2 || w.Parts[1].Wait != 7*day {
+		t.Errorf("%+v, %v", w, err)
+	}
+	if err := Read(nil, &w, Words{}); !errors.Is(err, ErrEmpty) {
+		t.Errorf("empty: %v", err)
+	}
+}
+
+// TestReadRefuses: a file is read whole or not at all, and all of it that is wrong is told.
+func TestReadRefuses(t *testing.T) {
+	for file, want := range map[string]string{
+		" name: a\ncount: 2\n":            "goes on behind its end",
+		"name: a\n...\ncount: 2\n":        "goes on behind its end",
+		"name: a\n---\ncount: 2\n":        "line 2: a second YAML document",
+		"name: [\n":                       "line 1",
+		"name: a\n count: 2\n":            "line 2: begin words that belong together in the same column",
+		"# x\n\tname: a\n":                "line 2: a tab",
+		"name: a\n# k\xfcche\n":           `line 2: "# k\xfcche" is not UTF-8`,
+		"name:a\n":                        "line 1: write a plain blank behind the colon: `name: a`",
+		"name: a\ncount:2\n":              "line 2: write a plain blank behind the colon: `count: 2`",
+		"name:\u00a0a\ncount: 2\n":        "line 1: write a plain blank behind the colon: `name: a`",
+		"nmae: a\n":                       `line 1: unknown field "nmae" of a thing; did you mean "name"?`,
+		"on_start: yes\n":                 `did you mean "on-start"?`,
+		"part: {weight: 3}\n":             `unknown field "weight" of ; it has more, wait`,
+		"wait: 3\n":                       `unknown field "wait" of a thing`,
+		"Kept: x\n":                       `unknown field "Kept"`,
+		"zzz: x\n":                        `unknown field "zzz" of a thing`,
+		"part: {wait: soon}\ncount: many": "line 1: wait: \"soon\" is not a time such as 30s, 5m, 12h or 7d\n  line 2: `many`: a whole number is expected here",
+		"name: a\nname: b\n":              "already defined",
+		"[1]":                             "line 1: a thing is expected here",
+	} {
+		var w whole
+		err := Read([]byte(file), &w, Words{Parts: map[string]string{"whole": "a thing"}, Kinds: map[string]string{"text.whole": "a thing"}})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v; want %s", file, err, want)
+		}
+	}
+}
+
+// TestUTF8: a file is read whatever editor has saved it.
+func TestUTF8(t *testing.T) {
+	const want = "name: wëb😀\ncpus: 2\n"
+	words := func(order binary.AppendByteOrder, text string) (data []byte) {
+		for _, unit := range utf16.Encode([]rune(text)) {
+			data = order.AppendUint16(data, unit)
+		}
+		return data
+	}
+	lines := strings.ReplaceAll(want, "\n", "\r\n")
+	for name, saved := range map[string][]byte{
+		"plain": []byte(want), "mark": []byte("\ufeff" + want), "Windows' lines": []byte("\ufeff" + lines),
+		"UTF-16": words(binary.LittleEndian, "\ufeff"+lines), "UTF-16, high byte first": words(binary.BigEndian, "\ufeff"+lines),
+		"UTF-16 without a mark": words(binary.LittleEndian, lines), "high byte first, without a mark": words(binary.BigEndian, want),
+	} {
+		if got := string(UTF8(saved)); got != want {
+			t.Errorf("%s: %q", name, got)
+		}
+	}
+	half := words(binary.LittleEndian, "\ufeffa: \U0001F600")
+	for _, data := range []string{"", "a", "\xff\xfe\x00", string(half[:len(half)-1]), string(half[:len(half)-2]), "\x1f\x8b\x08\x00\x00\x00"} {
+		if got := string(UTF8([]byte(data))); got != data {
+			t.Errorf("what is no text has changed: %q, it was %q", got, data)
+		}
+	}
+	var w whole
+	if err := Read(words(binary.LittleEndian, "\ufeffname: a\r\ncount: 2\r\n"), &w, Words{}); err != nil || w.Name != "a" || w.Count != 2 {
+		t.Errorf("%+v, %v", w, err)
+	}
+}

@@ -1,0 +1,149 @@
+package vm
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"vmctl/vm/network"
+)
+
+// Equip gives a new guest what it has unless its user says otherwise: room for devices, and cards
+// that speak only in their own name.
+func Equip(s Spec) Spec {
+	s.Hotplug = cmp.Or(s.Hotplug, new(true))
+	s.NICs = slices.Clone(s.NICs)
+	for i, n := range s.NICs {
+		s.NICs[i] = Filtered(n)
+	}
+	return s
+}
+
+// Filtered is Equip of a card.
+func Filtered(n NIC) NIC {
+	if n.Bridge+n.Network != "" && n.Filter == "" && network.CanFilter() {
+		n.Filter = network.FilterMAC
+	}
+	return n
+}
+
+// Spelled says where a guest lacks what Equip gives, so that another one can be made of its spec.
+func Spelled(s Spec) Spec {
+	s.NICs = slices.Clone(s.NICs)
+	for i, n := range s.NICs {
+		if s.Plugs() && n.Type == NICBridge && n.Filter == "" && len(n.IP) == 0 {
+			s.NICs[i].Filter = network.FilterOff
+		}
+	}
+	return s
+}
+
+// Inherit has cards that replace others keep their place, and their filter unless they say otherwise.
+func Inherit(from, to Spec) Spec {
+	if reflect.DeepEqual(from.NICs, to.NICs) {
+		return to
+	}
+	to.NICs = slices.Clone(to.NICs)
+	for i := range to.NICs {
+		switch n := &to.NICs[i]; {
+		case n.Bridge+n.Network == "":
+		case i < len(from.NICs) && from.NICs[i].Type == NICBridge:
+			was := from.NICs[i]
+			if n.Filter, n.Removable = cmp.Or(n.Filter, was.Filter), n.Removable || was.Removable && to.Plugs(); len(to.NICs) <= len(from.NICs) {
+				n.Slot = cmp.Or(n.Slot, was.Slot)
+			}
+		case to.Plugs():
+			*n = Filtered(*n)
+		}
+	}
+	return to
+}
+
+// SameFiles says whether two specs have the same disks, on whatever bus, and the same kernel.
+func SameFiles(a, b Spec) bool {
+	return a.Kernel == b.Kernel && a.Initrd == b.Initrd && slices.EqualFunc(a.Disks, b.Disks, func(a, b Disk) bool {
+		if !a.OnBoard() && !b.OnBoard() {
+			a.Bus, a.Removable = b.Bus, b.Removable
+		}
+		return a == b
+	})
+}
+
+// edit removes the i-th of a list, if there is one, and adds more. The others keep their slots.
+func edit[T any](list []T, slot func(*T) *int, i int, more ...T) (edited []T) {
+	var taken []int
+	for at, one := range slices.Concat(list, more) {
+		n := slot(&one)
+		switch {
+		case at == i:
+			continue
+		case at < len(list):
+			*n = cmp.Or(*n, at+1)
+		case *n == 0:
+			for *n = 1; slices.Contains(taken, *n); {
+				*n++
+			}
+		}
+		if taken = append(taken, *n); *n == len(edited)+1 {
+			*n = 0
+		}
+		edited = append(edited, one)
+	}
+	return edited
+}
+
+// Disks is the spec without its i-th disk, unless that is -1, and with more.
+func Disks(s Spec, i int, more ...Disk) Spec {
+	if i >= 0 {
+		s.Boot = slices.DeleteFunc(slices.Clone(s.Boot), func(name string) bool { return name == s.Disks[i].Name })
+	}
+	s.Disks = edit(s.Disks, func(d *Disk) *int { return &d.Slot }, i, more...)
+	return s
+}
+
+// NICs is the same for cards.
+func NICs(s Spec, i int, more ...NIC) Spec {
+	if i >= 0 {
+		s.CloudInit = s.CloudInit.WithoutCard(i)
+	}
+	s.NICs = edit(s.NICs, func(n *NIC) *int { return &n.Slot }, i, more...)
+	return s
+}
+
+// NeedsRestart says why a running machine cannot become another one; empty: it can.
+func NeedsRestart(from, to Spec) string {
+	const again = "while it is stopped"
+	switch {
+	case from.UsesVhost() && to.Protection.Level == ProtectFT:
+		return "vhost-net bypasses the output buffering of ft, so it can get that protection only " + again
+	case !reflect.DeepEqual(from.Vhost, to.Vhost) || from.Queues != to.Queues:
+		return "vhost-net and the number of its queues can change only " + again
+	case from.CPUs != to.CPUs && from.MaxCPUs == 0:
+		return "without --max-cpus the number of its CPUs can change only " + again
+	case from.CPUs > to.CPUs && from.Accel != AccelKVM:
+		return "QEMU crashes when it loses an emulated CPU, so their number can fall only " + again
+	case from.Memory != to.Memory && from.MaxMemory == 0:
+		return "without --max-memory its memory can change only " + again
+	case !from.Plugs() && (len(from.Disks) != len(to.Disks) || len(from.NICs) != len(to.NICs)):
+		return "without --hotplug its disks and cards can change only " + again
+	}
+	had, wanted := devicesOf(from, Layout{}, Options{}), devicesOf(to, Layout{}, Options{})
+	for _, d := range slices.Concat(had, wanted) {
+		a, b := find(had, d.id), find(wanted, d.id)
+		switch {
+		case (a == nil || b == nil) && !d.removable:
+			return fmt.Sprintf("%s is not removable (that takes removable=true, and bus virtio or a bridge), and can come or go only %s", d.name, again)
+		case a != nil && b != nil && !reflect.DeepEqual([]any{a.words, a.backends, a.nic.Bridge}, []any{b.words, b.backends, b.nic.Bridge}):
+			return fmt.Sprintf("%s can change in this way only %s", d.name, again)
+		}
+	}
+	if len(to.Disks) < len(from.Disks) {
+		to.Boot = from.Boot
+	}
+	to.CPUs, to.Memory, to.Disks, to.NICs = from.CPUs, from.Memory, from.Disks, from.NICs
+	if !slices.Equal(Cmdline(from, Layout{}, Host{}, Options{}), Cmdline(to, Layout{}, Host{}, Options{})) {
+		return "this part of its hardware can change only " + again
+	}
+	return ""
+}

@@ -1,0 +1,88 @@
+package vm
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"vmctl/vm/cloudinit"
+)
+
+func plugRunning() Spec {
+	return Spec{
+		Name: "web", UUID: "1b4e28ba-2fa1-11d2-883f-0016d3cca427", CPU: "qemu64", CPUs: 2, Memory: 128 * MiB, Accel: AccelKVM, Hotplug: new(true),
+		Disks: []Disk{{Name: "system", Format: "raw", Bus: BusVirtio}},
+		NICs:  []NIC{{Type: NICBridge, Bridge: "br0", MAC: "52:54:00:00:00:01"}},
+	}
+}
+
+// TestDisksKeepTheirPlaces whatever comes and goes beside them: a peer starts the machine from its spec alone.
+func TestDisksKeepTheirPlaces(t *testing.T) {
+	random, s, places := rand.New(rand.NewPCG(1, 2)), plugRunning(), map[string]int{"system": 0}
+	for n := range 500 {
+		was := s
+		if len(s.Disks) == 12 || len(s.Disks) > 1 && random.IntN(2) == 0 {
+			s = Disks(s, 1+random.IntN(len(s.Disks)-1))
+		} else {
+			s = Disks(s, -1, Disk{Name: fmt.Sprint("d", n), Format: "raw", Bus: BusVirtio, Removable: true})
+			places[fmt.Sprint("d", n)] = s.DiskNumber(len(s.Disks) - 1)
+		}
+		taken := map[int]bool{}
+		for i, d := range s.Disks {
+			at := s.DiskNumber(i)
+			if at != places[d.Name] || taken[at] || at >= 12 {
+				t.Fatalf("step %d: %s is at %d, and was at %d: %+v", n, d.Name, at, places[d.Name], s.Disks)
+			}
+			taken[at] = true
+		}
+		if why := NeedsRestart(was, s); why != "" {
+			t.Fatalf("step %d: %s", n, why)
+		}
+	}
+}
+
+func TestNeedsRestart(t *testing.T) {
+	roomy := func(s *Spec) { s.MaxCPUs, s.MaxMemory = 4, 256*MiB }
+	for _, test := range []struct {
+		want       string
+		is, become func(*Spec)
+	}{
+		{"", roomy, func(s *Spec) { s.CPUs, s.Memory = 4, 192*MiB }},
+		{"", roomy, func(s *Spec) { s.CPUs = 1 }},
+		{"--max-cpus", nil, func(s *Spec) { s.CPUs = 4 }},
+		{"--max-memory", nil, func(s *Spec) { s.Memory *= 2 }},
+		{"emulated CPU", func(s *Spec) { roomy(s); s.Accel = AccelTCG }, func(s *Spec) { s.CPUs = 1 }},
+		{"--hotplug", func(s *Spec) { s.Hotplug = nil }, func(s *Spec) { s.NICs = nil }},
+		{"disk system is not removable", nil, func(s *Spec) { *s = Disks(*s, 0) }},
+		{"can change in this way only", nil, func(s *Spec) { s.NICs = []NIC{{Type: NICBridge, Bridge: "br1", MAC: s.NICs[0].MAC}} }},
+		{"this part of its hardware", nil, func(s *Spec) { s.CPU = "max" }},
+	} {
+		from := plugRunning()
+		if test.is != nil {
+			test.is(&from)
+		}
+		to := from
+		test.become(&to)
+		if got := NeedsRestart(from, to); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
+			t.Errorf("%q, want %q", got, test.want)
+		}
+	}
+}
+
+func TestCardTakesItsAddressAlong(t *testing.T) {
+	s := NICs(plugRunning(), -1, NIC{Network: "back"})
+	s.CloudInit = &cloudinit.CloudInit{IP: []string{"10.0.0.5/24", "10.1.0.5/24"}, Gateway: "10.0.0.1"}
+	if c := NICs(s, 0).CloudInit; fmt.Sprint(c.IP) != "[10.1.0.5/24]" || c.Gateway != "" {
+		t.Errorf("without the first: %+v", c)
+	}
+	if c := NICs(s, 1).CloudInit; fmt.Sprint(c.IP) != "[10.0.0.5/24]" || c.Gateway != "10.0.0.1" {
+		t.Errorf("without the second: %+v", c)
+	}
+}
+
+func TestGuestOfASpelledSpecHasNoNewFilter(t *testing.T) {
+	if got := Equip(Spelled(plugRunning())).NICs[0].Filter; got != "off" {
+		t.Errorf("filter %q", got)
+	}
+}

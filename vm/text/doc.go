@@ -1,5 +1,0 @@
-// Package text reads what people write in files and in flags, all of it in one way.
-//
-// A file is read whole or refused: what is unknown in it, or stands behind its end, is an
-// error that names the line. A time without a unit is seconds.
-package text

@@ -1,0 +1,47 @@
+package vm
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+// TestIdentity: a QEMU that was upgraded is another one, although its path is
+// the same.
+func TestIdentity(t *testing.T) {
+	program := filepath.Join(t.TempDir(), "qemu")
+	installed := NewInstalled(program)
+	if _, err := installed.Identity(); err == nil {
+		t.Error("what is not there has an identity")
+	}
+	put := func(path, content string) {
+		t.Helper()
+		if err := os.WriteFile(path, []byte(content), 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	put(program, "one")
+	first, err := installed.Identity()
+	again, errAgain := installed.Identity()
+	if err != nil || errAgain != nil || first != again || first == "" {
+		t.Errorf("%q, %q, %v", first, again, err)
+	}
+	// As package managers do it.
+	put(program+".new", "two")
+	if err := os.Rename(program+".new", program); err != nil {
+		t.Fatal(err)
+	}
+	second, err := installed.Identity()
+	if err != nil || second == first {
+		t.Errorf("after an upgrade: %q, %v", second, err)
+	}
+	// In place, of the same size.
+	put(program, "tri")
+	if err := os.Chtimes(program, time.Time{}, time.Now().Add(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	if third, err := installed.Identity(); err != nil || third == second {
+		t.Errorf("after a change in place: %q, %v", third, err)
+	}
+}

@@ -1,0 +1,36 @@
+//go:build long
+
+package vm
+
+import (
+	"os"
+	"testing"
+)
+
+// TestMixedVersions: a pair in a rolling upgrade has this host's QEMU and a newer
+// one, whose program VMCTL_NEWER_QEMU names (`make newer-qemu`).
+func TestMixedVersions(t *testing.T) {
+	older := place(t)
+	newer := older
+	if newer.Host.QEMU = os.Getenv("VMCTL_NEWER_QEMU"); newer.Host.QEMU == "" {
+		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
+	}
+	for name, change := range map[string]func(*Spec){
+		"two CPUs, two cards": func(*Spec) {},
+		"one CPU":             func(s *Spec) { s.CPUs = 1 },
+		"a screen":            func(s *Spec) { s.Display = DisplayVNC },
+		"a user network":      func(s *Spec) { s.NICs = []NIC{{Type: NICUser, MAC: s.NICs[0].MAC}} },
+	} {
+		s := spec(older)
+		change(&s)
+		for way, hosts := range map[string][2]Place{"to the newer": {older, newer}, "to the older": {newer, older}} {
+			state, err := Save(t.Context(), hosts[0], Shape(s))
+			if err == nil {
+				err = TrialLoad(t.Context(), hosts[1], Shape(s), state)
+			}
+			if err != nil {
+				t.Errorf("%s, %s: %v", name, way, err)
+			}
+		}
+	}
+}

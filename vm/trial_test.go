@@ -1,0 +1,198 @@
+package vm
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+func place(t *testing.T) Place {
+	t.Helper()
+	host, err := FindHost(AccelTCG)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir, err := os.MkdirTemp("", "t")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := Place{Host: host, Runtime: dir, RAMDir: filepath.Join(dir, "ram")}
+	t.Cleanup(func() {
+		left, err := filepath.Glob(dir + "/*/*")
+		more, _ := filepath.Glob(dir + "/t-*")
+		if left = append(left, more...); err != nil || len(left) > 0 {
+			t.Errorf("trials left %v, %v", left, err)
+		}
+		os.RemoveAll(dir)
+	})
+	return p
+}
+
+// spec is a guest as others have it.
+func spec(p Place) Spec {
+	return Spec{
+		Name: "till", Memory: 64 * MiB, CPUs: 2, Kernel: "/nowhere/kernel",
+		Disks: []Disk{{Path: "/nowhere/root.qcow2", Format: FormatQcow2}, {Name: "data", Preallocate: true}},
+		NICs:  []NIC{{Bridge: "br-none"}, {Tap: "mytap"}},
+	}.Defaults(p.Host)
+}
+
+// TestHypervisorInUse: while KVM runs no guest, because another hypervisor has the CPU,
+// nothing is found out of the state.
+func TestHypervisorInUse(t *testing.T) {
+	p := place(t)
+	p.Host.QEMU = filepath.Join(t.TempDir(), "qemu")
+	script := "#!/bin/sh\necho 'qemu: -accel kvm: failed to initialize kvm: Device or resource busy' >&2\nexit 1\n"
+	if err := os.WriteFile(p.Host.QEMU, []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := TrialLoad(t.Context(), p, Shape(spec(p)), State{}); err == nil || errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "resource busy") {
+		t.Errorf("%v", err)
+	}
+}
+
+// TestTrial: what this QEMU saves it loads; other devices or a lesser CPU it
+// refuses, with a reason.
+func TestTrial(t *testing.T) {
+	p := place(t)
+	state, err := Save(t.Context(), p, Shape(spec(p)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(state.CPU) == 0 || len(state.Devices) < 1000 {
+		t.Fatalf("%d words of CPUID, %d bytes of devices", len(state.CPU), len(state.Devices))
+	}
+	for name, test := range map[string]struct {
+		change func(*Spec)
+		reason string // none: it loads
+	}{
+		"the same":           {func(*Spec) {}, ""},
+		"another disk":       {func(s *Spec) { s.Disks = s.Disks[:1] }, "0000:00:09.0/virtio-blk"},
+		"no rng":             {func(s *Spec) { s.RNG = new(bool) }, "virtio-rng"},
+		"a lesser CPU":       {func(s *Spec) { s.CPU = "qemu64" }, "the CPU lacks features"},
+		"another vendor":     {func(s *Spec) { s.CPU += ",vendor=GenuineIntel" }, "would find one of GenuineIntel"},
+		"fewer address bits": {func(s *Spec) { s.CPU += ",phys-bits=39" }, "40 physical address bits (it has 39)"},
+		"an unknown CPU":     {func(s *Spec) { s.CPU = "pdp11" }, "unable to find CPU model"},
+		"another machine":    {func(s *Spec) { s.Machine = "pc-i440fx-7.2" }, "Bus 'pcie.0' not found"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := spec(p)
+			test.change(&s)
+			began := time.Now()
+			err := TrialLoad(t.Context(), p, Shape(s), state)
+			t.Logf("after %v: %v", time.Since(began).Round(time.Millisecond), err)
+			if test.reason == "" && err != nil || test.reason != "" && (!errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), test.reason)) {
+				t.Errorf("got %v, want a refusal with %q", err, test.reason)
+			}
+		})
+	}
+}
+
+// TestTrialWithScreen: a guest with a screen has a trial of its own.
+func TestTrialWithScreen(t *testing.T) {
+	p := place(t)
+	s := spec(p)
+	plain := Key(Shape(s))
+	s.Display = DisplayVNC
+	if Key(Shape(s)) == plain {
+		t.Error("the proof of a guest without a screen counts for one with it")
+	}
+	state, err := Save(t.Context(), p, Shape(s))
+	if err == nil {
+		err = TrialLoad(t.Context(), p, Shape(s), state)
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+// TestNothingFoundOut: what is no fault of QEMU's is no refusal.
+func TestNothingFoundOut(t *testing.T) {
+	p := place(t)
+	gone, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := Save(gone, p, Shape(spec(p))); err == nil || errors.Is(err, ErrRefused) {
+		t.Errorf("a caller that gave up: %v", err)
+	}
+	none := p
+	none.Host.QEMU = "/nowhere/qemu"
+	if _, err := Save(t.Context(), none, Shape(spec(p))); err == nil || errors.Is(err, ErrRefused) {
+		t.Errorf("no QEMU: %v", err)
+	}
+	if _, err := Identity("/nowhere/qemu"); err == nil {
+		t.Error("no QEMU has an identity")
+	}
+}
+
+// TestShape: guests of the same hardware share a proof, whatever else differs.
+func TestShape(t *testing.T) {
+	p := place(t)
+	one, two := spec(p), spec(p)
+	two.Name, two.Protection.Level, two.Disks[0].Path, two.NICs[0].Bridge = "other", ProtectResume, "/elsewhere", "br1"
+	if a, b := Key(Shape(one)), Key(Shape(two)); a != b || a == "" {
+		t.Errorf("%s and %s", a, b)
+	}
+	two.CPUs++
+	if Key(Shape(one)) == Key(Shape(two)) {
+		t.Error("another number of CPUs shares the proof")
+	}
+}
+
+// TestReleasedPeer: version 0.1.0 saves all cards on user networks, and of a newer
+// QEMU also the features that are worked out from the number of CPUs.
+func TestReleasedPeer(t *testing.T) {
+	p := place(t)
+	s := spec(p)
+	released := Shape(s)
+	for i := range released.NICs {
+		released.NICs[i].Type = NICUser
+	}
+	state, err := Save(t.Context(), p, released)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, w := range state.CPU {
+		if w.EAX == 1 && w.Register == "EDX" {
+			state.CPU[i].Features |= 1 << 28 // HTT
+		}
+	}
+	state.Vendor = ""
+	if err := TrialLoad(t.Context(), p, Shape(s), state); err != nil {
+		t.Error(err)
+	}
+	// The other way, it gives its own machine user networks.
+	if state, err = Save(t.Context(), p, Shape(s)); err == nil {
+		err = TrialLoad(t.Context(), p, released, state)
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+// TestStarts: QEMU is asked whether it starts a machine, once for all like it.
+func TestStarts(t *testing.T) {
+	p := place(t)
+	starts := NewStarts(p, NewInstalled(p.Host.QEMU))
+	s := spec(p)
+	for range 2 {
+		if err := starts.Try(t.Context(), s); err != nil {
+			t.Error(err)
+		}
+	}
+	if len(starts.known) != 1 {
+		t.Errorf("%d machines are known", len(starts.known))
+	}
+	s.CPU = "qemu64,z80=on"
+	if err := starts.Try(t.Context(), s); err == nil || !strings.HasPrefix(err.Error(), "QEMU does not start: ") || !strings.Contains(err.Error(), "z80' not found") {
+		t.Errorf("what QEMU does not know: %v", err)
+	}
+	gone, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := starts.Try(gone, s); err != nil {
+		t.Errorf("nothing was found out: %v", err)
+	}
+}

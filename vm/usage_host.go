@@ -1,0 +1,128 @@
+package vm
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// UsageHost is what a host has done since it was started, and what it has left.
+type UsageHost struct {
+	CPUs      int
+	Busy      time.Duration // of all processors, guests too
+	Waiting   time.Duration // for disks, while there was nothing else to do
+	Stolen    time.Duration // by whoever runs this host as a guest
+	Memory    int64
+	Available int64 // of it
+	// Squeezed is the part of the last ten seconds that something waited for memory;
+	// nil: this kernel does not say.
+	Squeezed *float64
+	// Celsius is the temperature of the hottest sensor; nil: there is none.
+	Celsius *float64
+	Cards   map[string]Card // those with a device
+}
+
+// Host reads what the host has done.
+func (s System) Host() (h UsageHost, err error) {
+	stat, err := os.ReadFile(s.path("/proc/stat"))
+	if err != nil {
+		return h, err
+	}
+	for line := range strings.Lines(string(stat)) {
+		name, rest, _ := strings.Cut(line, " ")
+		if !strings.HasPrefix(name, "cpu") {
+			break
+		}
+		if name != "cpu" {
+			h.CPUs++
+			continue
+		}
+		const user, nice, system, idle, waiting, irq, softirq, steal = 0, 1, 2, 3, 4, 5, 6, 7 // guests are in user and nice
+		times, err := durations(rest)
+		if err != nil || len(times) <= steal {
+			return h, fmt.Errorf("%s makes no sense: %q", s.path("/proc/stat"), line)
+		}
+		h.Busy = times[user] + times[nice] + times[system] + times[irq] + times[softirq]
+		h.Waiting, h.Stolen = times[waiting], times[steal]
+	}
+	memory, err := os.ReadFile(s.path("/proc/meminfo"))
+	if err != nil {
+		return h, err
+	}
+	h.Memory, h.Available = kilobytes(string(memory), "MemTotal:"), kilobytes(string(memory), "MemAvailable:")
+	h.Squeezed, h.Celsius, h.Cards = s.squeezed(), s.celsius(), s.cards()
+	return h, nil
+}
+
+func durations(text string) (times []time.Duration, err error) {
+	for _, field := range strings.Fields(text) {
+		n, err := strconv.ParseInt(field, 10, 64)
+		if err != nil {
+			return nil, err
+		}
+		times = append(times, time.Duration(n)*tick)
+	}
+	return times, nil
+}
+
+func kilobytes(text, word string) int64 {
+	_, rest, _ := strings.Cut(text, word)
+	fields := strings.Fields(rest[:min(len(rest), 80)])
+	if len(fields) == 0 {
+		return 0
+	}
+	n, _ := strconv.ParseInt(fields[0], 10, 64)
+	return n << 10
+}
+
+// squeezed reads the kernel's word on pressure, such as "some avg10=1.53 avg60=...".
+func (s System) squeezed() *float64 {
+	data, err := os.ReadFile(s.path("/proc/pressure/memory"))
+	if err != nil {
+		return nil
+	}
+	_, rest, _ := strings.Cut(string(data), "some avg10=")
+	word, _, _ := strings.Cut(rest, " ")
+	percent, err := strconv.ParseFloat(word, 64)
+	if err != nil {
+		return nil
+	}
+	part := percent / 100
+	return &part
+}
+
+func (s System) celsius() (hottest *float64) {
+	sensors, _ := filepath.Glob(s.path("/sys/class/hwmon/hwmon*/temp*_input"))
+	zones, _ := filepath.Glob(s.path("/sys/class/thermal/thermal_zone*/temp"))
+	for _, path := range append(sensors, zones...) {
+		data, err := os.ReadFile(path)
+		if err != nil {
+			continue
+		}
+		thousandths, err := strconv.ParseInt(strings.TrimSpace(string(data)), 10, 64)
+		const least, most = 1000, 150_000 // a sensor that is not connected says anything
+		if err != nil || thousandths < least || thousandths > most {
+			continue
+		}
+		if degrees := float64(thousandths) / 1000; hottest == nil || degrees > *hottest {
+			hottest = &degrees
+		}
+	}
+	return hottest
+}
+
+// cards are those that lead out of the host: bridges and taps have no device.
+func (s System) cards() map[string]Card {
+	cards, all := map[string]Card{}, s.Cards()
+	devices, _ := filepath.Glob(s.path("/sys/class/net/*/device"))
+	for _, path := range devices {
+		name := filepath.Base(filepath.Dir(path))
+		if card, ok := all[name]; ok {
+			cards[name] = card
+		}
+	}
+	return cards
+}

@@ -1,0 +1,95 @@
+package vm
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+)
+
+func write(t *testing.T, files map[string]string) System {
+	t.Helper()
+	root := t.TempDir()
+	for name, content := range files {
+		path := filepath.Join(root, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return System{Root: root}
+}
+
+func TestProcess(t *testing.T) {
+	s := write(t, map[string]string{
+		"/proc/7/stat": "7 (vm-a) b (c)) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 5 0 1000 900000 1024 18446744073709551615 1 1 0 0 0 0 0 0 0 0 0 0 17 1 0 0 0 0 0",
+		"/proc/8/stat": "8 (x) S 1",
+	})
+	got, err := s.Process(7)
+	if want := (Process{CPU: 3 * time.Second, Resident: 1024 * int64(os.Getpagesize())}); err != nil || got != want {
+		t.Errorf("got %+v, %v, want %+v", got, err, want)
+	}
+	for _, pid := range []int{8, 9} {
+		if _, err := s.Process(pid); err == nil {
+			t.Errorf("process %d: no error", pid)
+		}
+	}
+}
+
+func TestProcessHere(t *testing.T) {
+	before, err := System{}.Process(os.Getpid())
+	if err != nil || before.Resident < 1<<20 {
+		t.Fatalf("%+v, %v", before, err)
+	}
+	for {
+		now, err := System{}.Process(os.Getpid())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if now.CPU > before.CPU { // this loop has taken it
+			return
+		}
+	}
+}
+
+func TestHost(t *testing.T) {
+	files := map[string]string{
+		"/proc/stat":                            "cpu  100 100 100 5000 200 50 50 300 90 0\ncpu0 1 1 1 1 1 1 1 1 1 1\ncpu1 1 1 1 1 1 1 1 1 1 1\nintr 7\n",
+		"/proc/meminfo":                         "MemTotal:       2048 kB\nMemFree:        100 kB\nMemAvailable:   1024 kB\n",
+		"/proc/pressure/memory":                 "some avg10=12.50 avg60=1.00 avg300=0.00 total=5\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=1\n",
+		"/sys/class/hwmon/hwmon0/temp1_input":   "45500\n",
+		"/sys/class/hwmon/hwmon0/temp2_input":   "-273150\n",
+		"/sys/class/thermal/thermal_zone0/temp": "41000\n",
+		"/sys/class/net/eth0/device/vendor":     "0x1\n",
+	}
+	files["/proc/net/dev"] = "Inter-| Receive | Transmit\n face |bytes packets\n  eth0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n   br0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n"
+	h, err := write(t, files).Host()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if h.CPUs != 2 || h.Busy != 4*time.Second || h.Waiting != 2*time.Second || h.Stolen != 3*time.Second || h.Memory != 2<<20 || h.Available != 1<<20 {
+		t.Errorf("got %+v", h)
+	}
+	if h.Squeezed == nil || *h.Squeezed != 0.125 || h.Celsius == nil || *h.Celsius != 45.5 {
+		t.Errorf("pressure %v, temperature %v", h.Squeezed, h.Celsius)
+	}
+	if names := slices.Collect(maps.Keys(h.Cards)); !slices.Equal(names, []string{"eth0"}) || h.Cards["eth0"] != (Card{9, 7, 8, 6, 11, 22}) {
+		t.Errorf("cards: %+v", h.Cards)
+	}
+	delete(files, "/proc/pressure/memory")
+	delete(files, "/sys/class/hwmon/hwmon0/temp1_input")
+	delete(files, "/sys/class/thermal/thermal_zone0/temp")
+	if h, err = write(t, files).Host(); err != nil || h.Squeezed != nil || h.Celsius != nil {
+		t.Errorf("what is not known is %v, %v: %v", h.Squeezed, h.Celsius, err)
+	}
+}
+
+func TestCardsHere(t *testing.T) {
+	if _, ok := (System{}).Cards()["lo"]; !ok {
+		t.Errorf("no loopback among %v", System{}.Cards())
+	}
+}

@@ -1,0 +1,169 @@
+package vm
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"vmctl/vm/qmp"
+)
+
+const (
+	videoPage = 4096
+	// window is how much is read of QEMU at once, in bytes.
+	window = 1 << 20
+	// Bits of an entry of /proc/PID/pagemap.
+	pagePresent = 1 << 63
+	pageSwapped = 1 << 62
+)
+
+// VideoMirror copies the memory of a running guest's screen behind its RAM. Not for
+// use by several goroutines at once.
+type VideoMirror struct {
+	pid     int
+	process *os.File // its memory
+	pagemap *os.File
+	address uint64 // in the process
+	file    *os.File
+	offset  int64
+	have    []byte // what the file has from offset on
+	blank   []bool // pages of have that are known to be zero
+	read    []byte
+}
+
+// VideoOpen finds the memory of a VGA, size bytes, in the process that answers c, and
+// joins it to the memory file, which has that much behind offset. ErrHidden is
+// for now only.
+func VideoOpen(ctx context.Context, c qmp.Executor, pid int, device, file string, offset, size int64) (_ *VideoMirror, err error) {
+	m := &VideoMirror{pid: pid, offset: offset, have: make([]byte, size), blank: make([]bool, size/videoPage), read: make([]byte, window)}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, m.Close())
+		}
+	}()
+	// Before QEMU is asked: if it answers then, this is its memory and not that of
+	// a later process with its number.
+	proc := filepath.Join("/proc", strconv.Itoa(pid))
+	if m.process, err = os.Open(filepath.Join(proc, "mem")); err != nil {
+		return nil, fmt.Errorf("copy the screen's memory: %w", err)
+	}
+	if m.pagemap, err = os.Open(filepath.Join(proc, "pagemap")); err != nil {
+		return nil, fmt.Errorf("copy the screen's memory: %w", err)
+	}
+	if m.address, err = videoFind(ctx, c, device, size); err != nil {
+		return nil, err
+	}
+	if m.file, err = os.OpenFile(file, os.O_RDWR, 0); err != nil {
+		return nil, fmt.Errorf("copy the screen's memory: %w", err)
+	}
+	if _, err := io.ReadFull(io.NewSectionReader(m.file, offset, size), m.have); err != nil {
+		return nil, fmt.Errorf("copy the screen's memory: read the last copy: %w", err)
+	}
+	return m, nil
+}
+
+// Refresh makes the copy what the screen's memory is. The guest must stand still
+// until it returns. written hears the file offset of every page that has changed, because no
+// tracker of QEMU's page tables sees these writes.
+func (m *VideoMirror) Refresh(written func(offset int64)) error {
+	for at := 0; at < len(m.have); at += window {
+		if err := m.part(at, min(at+window, len(m.have)), written); err != nil {
+			return fmt.Errorf("copy the screen's memory: %w", err)
+		}
+	}
+	return nil
+}
+
+func (m *VideoMirror) part(from, to int, written func(int64)) error {
+	known := make([]byte, (to-from)/videoPage*8)
+	if _, err := m.pagemap.ReadAt(known, int64((m.address+uint64(from))/videoPage*8)); err != nil {
+		return err
+	}
+	for first := 0; first < to-from; {
+		present := there(known, first)
+		last := first + videoPage
+		for last < to-from && there(known, last) == present {
+			last += videoPage
+		}
+		if err := m.run(from+first, last-first, present, written); err != nil {
+			return err
+		}
+		first = last
+	}
+	return nil
+}
+
+// run refreshes neighbouring pages. Those that QEMU has never touched are zero, and stay untouched.
+func (m *VideoMirror) run(at, size int, present bool, written func(int64)) error {
+	if present {
+		if err := m.fetch(at, size); err != nil {
+			return err
+		}
+	}
+	for off := 0; off < size; off += videoPage {
+		now, was, blank := videoZeroes[:], m.have[at+off:][:videoPage], &m.blank[(at+off)/videoPage]
+		if present {
+			now = m.read[off:][:videoPage]
+		} else if *blank {
+			continue
+		}
+		if !bytes.Equal(now, was) {
+			if _, err := m.file.WriteAt(now, m.offset+int64(at+off)); err != nil {
+				return err
+			}
+			written(m.offset + int64(at+off))
+			copy(was, now)
+		}
+		*blank = !present
+	}
+	return nil
+}
+
+// fetch reads a part of the screen's memory. process_vm_readv copies once where /proc/PID/mem copies
+// twice, but it knows only the process's number, so one more byte proves that QEMU still has that.
+func (m *VideoMirror) fetch(at, size int) error {
+	address := m.address + uint64(at)
+	local := []unix.Iovec{{Base: &m.read[0], Len: uint64(size)}}
+	if n, _ := unix.ProcessVMReadv(m.pid, local, []unix.RemoteIovec{{Base: uintptr(address), Len: size}}, 0); n == size {
+		size = 1
+	}
+	_, err := m.process.ReadAt(m.read[:size], int64(address))
+	return err
+}
+
+// there says whether a page has memory, by the entries of its part.
+func there(entries []byte, offset int) bool {
+	return binary.LittleEndian.Uint64(entries[offset/videoPage*8:])&(pagePresent|pageSwapped) != 0
+}
+
+// Close lets go of the files; the copy stays.
+func (m *VideoMirror) Close() (err error) {
+	for _, f := range []*os.File{m.process, m.pagemap, m.file} {
+		if f != nil {
+			err = errors.Join(err, f.Close())
+		}
+	}
+	return err
+}
+
+// Read gives the copy behind offset in a memory file.
+func Read(file string, offset, size int64) ([]byte, error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return nil, fmt.Errorf("read the screen's memory: %w", err)
+	}
+	defer f.Close()
+	data := make([]byte, size)
+	if _, err := io.ReadFull(io.NewSectionReader(f, offset, size), data); err != nil {
+		return nil, fmt.Errorf("read the screen's memory: %w", err)
+	}
+	return data, nil
+}
