@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Additions are the words of a spec that the last release does not know. It would run
-// another machine.
+// NewSpecFields lists the spec fields that the last release does not know. That release would
+// ignore them and run different virtual hardware.
 var Additions = slices.Sorted(maps.Keys(Spec{}.additions()))
 
 func (s Spec) additions() map[string]bool {
@@ -22,7 +22,7 @@ func (s Spec) additions() map[string]bool {
 	}
 }
 
-// Additions are those that the spec has.
+// UsedNewFields returns the entries of NewSpecFields that the spec uses.
 func (s Spec) Additions() []string {
 	has := s.additions()
 	return slices.DeleteFunc(slices.Clone(Additions), func(word string) bool { return !has[word] })

@@ -12,21 +12,21 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// A guest can run ahead of its memory: QEMU has the state of its devices, and asks for
-// each page that the guest wants and that has not come. Until all is there nobody may
-// read or map the guest's memory file: what is read is there, and zero.
+// In post-copy a guest resumes before its memory has arrived: QEMU has the device state and
+// requests each missing page on demand. Until the transfer is complete nobody may read or map the
+// guest's memory file, because a read would allocate the page and leave it zero.
 
 const (
 	ramBlock  = "ram"      // QEMU's name for the guest's RAM
-	biosBlock = "isa-bios" // the end of the flash
+	biosBlock = "isa-bios" // alias of the end of the flash
 	feedName  = "vmctl-feed"
 )
 
-// ErrAhead: the guest cannot run ahead of its memory here.
+// ErrPostcopyUnsupported means that this host cannot receive the guest by post-copy.
 var ErrAhead = errors.New("this host cannot run a guest before its memory is there")
 
-// ExpectMemory has a machine that was started Incoming, with empty memory, take the
-// memory behind the guest.
+// PreparePostcopy enables post-copy on a machine that was started with Options.Incoming and empty
+// memory.
 func (m *Machine) ExpectMemory(ctx context.Context) error {
 	if err := qmp.ExpectPostcopy(ctx, m.monitor); err != nil {
 		return fmt.Errorf("%w: %w", ErrAhead, err)
@@ -35,9 +35,9 @@ func (m *Machine) ExpectMemory(ctx context.Context) error {
 	return err
 }
 
-// LoadAhead gives such a machine the state of its devices, and what its screen shows.
-// While it loads, devices ask for pages already: AwaitLoaded says when it can be
-// continued.
+// LoadPostcopy loads the device state and the video memory after PreparePostcopy, and returns the
+// feed that delivers the pages. Devices request pages while they load; AwaitLoaded waits until the
+// guest can be resumed.
 func (m *Machine) LoadAhead(ctx context.Context, h Host, state, screen []byte) (_ *postcopy.Feed, err error) {
 	state, a, err := m.acceptState(ctx, state)
 	if err != nil {
@@ -60,7 +60,7 @@ func (m *Machine) LoadAhead(ctx context.Context, h Host, state, screen []byte) (
 	if err := qmp.TakeStream(ctx, m.monitor, theirs, ours, feedName); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrState, err)
 	}
-	conn, err := net.FileConn(ours) // after QEMU, which makes what it gets blocking for all
+	conn, err := net.FileConn(ours) // last, since QEMU makes the shared socket blocking
 	if err != nil {
 		return nil, fmt.Errorf("connect to QEMU: %w", err)
 	}
@@ -73,8 +73,8 @@ func (m *Machine) LoadAhead(ctx context.Context, h Host, state, screen []byte) (
 	return feed, nil
 }
 
-// AwaitLoaded waits until a guest that was loaded ahead can be continued. Its feed must
-// be served meanwhile.
+// AwaitLoaded waits until the guest can be resumed after LoadPostcopy. The caller must serve the
+// feed meanwhile.
 func (m *Machine) AwaitLoaded(ctx context.Context) error {
 	if err := qmp.AwaitLoaded(ctx, m.monitor); err != nil {
 		return fmt.Errorf("%w: %w", ErrState, err)
@@ -82,16 +82,16 @@ func (m *Machine) AwaitLoaded(ctx context.Context) error {
 	return nil
 }
 
-// HasMemory says whether all of the memory of a guest that ran ahead is here.
+// IsPostcopyComplete reports whether all of the guest's memory has arrived.
 func (m *Machine) HasMemory(ctx context.Context) (bool, error) {
 	return qmp.HasStream(ctx, m.monitor)
 }
 
-// EndFeed has QEMU forget the connection on which its memory came.
+// ClosePostcopyStream makes QEMU close the descriptor on which it received the guest's memory.
 func (m *Machine) EndFeed(ctx context.Context) error { return qmp.CloseFD(ctx, m.monitor, feedName) }
 
-// otherMemory is what QEMU has beside the guest's RAM. It is emptied before a guest runs
-// ahead, and a reboot needs the firmware.
+// auxiliaryRAMBlocks returns QEMU's RAM blocks other than the guest's RAM, with their content. QEMU
+// discards these blocks when post-copy starts, and a reboot needs the firmware.
 func (m *Machine) otherMemory(ctx context.Context, flash, screen []byte, synic map[string][]byte) (others []postcopy.Block, err error) {
 	sizes, err := qmp.Blocks(ctx, m.monitor)
 	if err != nil {
@@ -118,7 +118,7 @@ func (m *Machine) otherMemory(ctx context.Context, flash, screen []byte, synic m
 	return others, nil
 }
 
-// FindFeed takes up the feed of a machine whose agent has ended; see postcopy.Find.
+// FindPostcopyFeed reattaches to a post-copy transfer after an agent restart; see postcopy.Find.
 func FindFeed(ctx context.Context, pid int, l Layout, memory Size) (*postcopy.Feed, error) {
 	return postcopy.Find(ctx, pid, l.RAM(), ramBlock, int64(memory))
 }

@@ -14,7 +14,7 @@ import (
 	"vmctl/vm/postcopy"
 )
 
-// onMemory moves a guest's memory to a tmpfs, where it is in use.
+// withRAMOnTmpfs returns l with the memory file on tmpfs, as in production.
 func onMemory(t *testing.T, l Layout) Layout {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "vmctl-test-")
@@ -26,7 +26,7 @@ func onMemory(t *testing.T, l Layout) Layout {
 	return l
 }
 
-// serve gives a guest what it wants, from where its memory is, until it has all or ctx
+// servePages answers the guest's page requests from memory until the transfer is complete or ctx
 // ends.
 func serve(ctx context.Context, feed *postcopy.Feed, memory *os.File) (wanted int, err error) {
 	defer context.AfterFunc(ctx, func() { feed.Close() })()
@@ -49,9 +49,9 @@ func serve(ctx context.Context, feed *postcopy.Feed, memory *os.File) (wanted in
 	}
 }
 
-// TestRunsAhead: a guest runs on in another QEMU with none of its memory there. Who
-// brings that may end at any time, and another one go on; then the guest has what it had,
-// and can reboot.
+// TestPostcopy checks that a guest resumes in another QEMU without any of its memory, and that a
+// second agent can take over the transfer. The guest then continues where it stopped and can
+// reboot.
 func TestRunsAhead(t *testing.T) {
 	for name, change := range map[string]func(*Spec){
 		"plain":  func(s *Spec) { s.NICs = []NIC{{}} },

@@ -12,29 +12,32 @@ import (
 	"vmctl/vm/host"
 )
 
-// annex is what a device state needs and QEMU does not save. It is the first section of the state:
-// a nested stream that ends at once, with the annex as JSON behind its end. QEMU skips those bytes, so
-// 74ae0454, which knows no annex, loads such a state too. Its own states have none.
+// annex holds data that belongs to a device state but that QEMU does not save. It is the first
+// section of the state: a nested migration stream that ends immediately, followed by the annex as
+// JSON. QEMU skips those bytes, so release 74ae0454, which predates the annex, can load such a
+// state. States saved by that release have no annex.
 type annex struct {
 	CPU host.CPUID `json:"cpu"`
-	// SynIC holds pages by the name of their RAM block.
+	// SynIC holds the Hyper-V SynIC pages, keyed by RAM block name.
 	SynIC map[string][]byte `json:"synic,omitempty"`
 }
 
 const (
 	// streamHeader is the length of a migration stream's magic and version.
 	streamHeader = 8
-	// packaged is QEMU's MIG_CMD_PACKAGED with the length of its argument, the nested stream's length.
+	// packagedCommand is QEMU's MIG_CMD_PACKAGED up to its argument, which is the length of the
+	// nested stream.
 	packaged = "\x08\x00\x07\x00\x04"
-	// annexMark ends the nested stream, and names what follows.
+	// annexMark ends the nested stream and identifies the bytes that follow.
 	annexMark = "\x00vmctl"
-	// maxAnnex holds the SynIC pages of 255 vCPUs. A state may come from anybody's export file.
+	// maxAnnex is large enough for the SynIC pages of 255 vCPUs. A limit is needed because a state
+	// may come from an untrusted export file.
 	maxAnnex = 4 << 20
 )
 
 var errAnnex = errors.New("the record of the guest's CPU is damaged")
 
-// addTo returns the state with the annex.
+// addTo returns state with the annex inserted.
 func (a annex) addTo(state []byte) ([]byte, error) {
 	body, err := json.Marshal(a)
 	if err != nil {
@@ -44,7 +47,7 @@ func (a annex) addTo(state []byte) ([]byte, error) {
 	return slices.Concat(state[:streamHeader], []byte(packaged), length, []byte(annexMark), body, state[streamHeader:]), nil
 }
 
-// cutAnnex returns a state without its annex. The annex is empty if the state has none.
+// cutAnnex splits state into QEMU's part and the annex. The annex is empty if the state has none.
 func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 	nested, ok := bytes.CutPrefix(state[min(streamHeader, len(state)):], []byte(packaged))
 	if !ok {
@@ -66,7 +69,7 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 	return slices.Concat(state[:streamHeader], nested[end:]), a, nil
 }
 
-// annexOf collects the annex for a state that was just saved. The caller holds m.devices.
+// collectAnnex returns the annex for a state that was just saved. The caller holds m.devices.mu.
 func (m *Machine) annexOf(ctx context.Context, state []byte) (a annex, err error) {
 	if m.devices.cpuid.Words == nil {
 		if m.devices.cpuid, err = host.Query(ctx, m.monitor, m.Spec().Accel == AccelKVM); err != nil {
@@ -80,8 +83,8 @@ func (m *Machine) annexOf(ctx context.Context, state []byte) (a annex, err error
 	return a, err
 }
 
-// acceptState takes the annex off a state, and fails with ErrState if this machine's CPU lacks
-// anything that the saved guest has seen.
+// acceptState removes the annex from state. It fails with ErrDeviceState if this machine's CPU
+// lacks a feature that the saved guest has seen.
 func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex, error) {
 	state, a, err := cutAnnex(state)
 	if err == nil && a.CPU.Words != nil {

@@ -11,21 +11,21 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Tracking controls how QEMU records the writes to a guest's disks: in dirty bitmaps, which last
-// as long as QEMU, and through the filter of the activity log.
+// WriteTracker controls how QEMU records writes to a guest's disks: in dirty bitmaps, which last as
+// long as the QEMU process, and through the activity log filter.
 type Tracking struct {
 	Monitor qmp.Executor
 	Disks   []BlocksDisk
-	Intent  string // unix socket of the activity log's NBD server, with an export for each disk
-	Export  string // QEMU's own NBD socket
+	Intent  string // the agent's NBD server, with one export per disk
+	Export  string // QEMU's NBD server
 }
 
-// writtenPrefix begins the names of the bitmaps. Together they have every write since the
-// oldest one was added.
+// writtenPrefix is the prefix of the tracker's bitmap names. The union of these bitmaps covers
+// every write since the oldest was added.
 const writtenPrefix = "written-"
 
-// Rotate adds an empty bitmap to every disk, and returns its name. QEMU completes all writes
-// in flight first, so each write that only an older bitmap has is mirrored by then.
+// Rotate adds an empty bitmap to every disk and returns its name. QEMU drains in-flight writes
+// first, so every write that only an older bitmap records has been mirrored by then.
 func (t *Tracking) Rotate(ctx context.Context) (name string, err error) {
 	name = writtenPrefix + rand.Text()
 	var actions []object
@@ -39,7 +39,7 @@ func (t *Tracking) Rotate(ctx context.Context) (name string, err error) {
 	return name, nil
 }
 
-// DropBitmaps removes all bitmaps but the one that Rotate has returned.
+// DropBitmaps removes all of the tracker's bitmaps except keep, a name returned by Rotate.
 func (t *Tracking) DropBitmaps(ctx context.Context, keep string) error {
 	there, err := list(ctx, t.Monitor)
 	if err != nil {
@@ -66,9 +66,9 @@ func writtenBitmaps(top node) (names []string, bytes int64) {
 	return names, bytes
 }
 
-// ReadBitmaps calls read for each disk that has bitmaps. export names both an NBD export and
-// the union of the bitmaps in it; it is empty if nothing was written. Callers that may run at
-// the same time use different labels.
+// ReadBitmaps calls read for each disk that has bitmaps. export names both an NBD export and the
+// merged bitmap in that export; it is empty if nothing was written. Concurrent callers must use
+// different labels.
 func (t *Tracking) ReadBitmaps(ctx context.Context, label string, read func(disk, export string) error) error {
 	there, err := list(ctx, t.Monitor)
 	if err != nil {
@@ -89,7 +89,8 @@ func (t *Tracking) ReadBitmaps(ctx context.Context, label string, read func(disk
 	return nil
 }
 
-// readBitmap exports a copy, because QEMU exports no bitmap that still records.
+// readBitmap merges the bitmaps into a disabled copy and exports the copy, because QEMU does not
+// export a bitmap that is still recording.
 func (t *Tracking) readBitmap(ctx context.Context, d BlocksDisk, name string, from []string, read func(disk, export string) error) (err error) {
 	top := First(d.Number).Top
 	remove := func() error {
@@ -100,7 +101,7 @@ func (t *Tracking) readBitmap(ctx context.Context, d BlocksDisk, name string, fr
 		return err
 	}
 	add := object{"node": top, "name": name, "granularity": chunk, "disabled": true}
-	if d.do(ctx, "block-dirty-bitmap-add", add) != nil { // an earlier agent may have left it
+	if d.do(ctx, "block-dirty-bitmap-add", add) != nil { // possibly left by an earlier agent
 		if err := errors.Join(remove(), d.do(ctx, "block-dirty-bitmap-add", add)); err != nil {
 			return err
 		}
@@ -118,7 +119,7 @@ func (t *Tracking) readBitmap(ctx context.Context, d BlocksDisk, name string, fr
 	return read(d.Name, name)
 }
 
-// serve starts QEMU's NBD server unless it runs.
+// ensureNBDServer starts QEMU's NBD server unless it is already running.
 func (d BlocksDisk) serve(ctx context.Context, socket string) error {
 	err := d.do(ctx, "nbd-server-start", object{"addr": object{"type": "unix", "data": object{"path": socket}}})
 	if err != nil && strings.Contains(err.Error(), "already running") {

@@ -6,16 +6,15 @@ import (
 	"time"
 )
 
-// fillRate is how many bytes a second are brought to a disk behind the guest's back. Its own
-// reads do not wait for that: they go beside it.
+// streamRate limits block streaming, in bytes per second. The guest's own reads bypass the limit.
 const fillRate = 256 << 20
 
-// fillLook is the time between two looks at that.
+// streamPollInterval is the time between two queries of a stream job.
 const fillLook = 100 * time.Millisecond
 
-// Fill has the disk of a running guest take over all that it lacks from the image that its
-// file is based on, and be based on none at the end. It goes on where an earlier agent was.
-// What the guest writes meanwhile stays.
+// Stream copies all missing data from the disk's backing image while the guest runs, and then drops
+// the backing image. Concurrent guest writes are preserved. Stream continues a job that an earlier
+// agent started.
 func (d BlocksDisk) Fill(ctx context.Context, tell func(done, total int64)) error {
 	now, err := d.fillJob(ctx)
 	if err != nil {
@@ -30,7 +29,8 @@ func (d BlocksDisk) Fill(ctx context.Context, tell func(done, total int64)) erro
 		if there[used.Base].Backing == "" {
 			return nil
 		}
-		// QEMU before 10.0.10 crashes in query-named-block-nodes while it keeps a concluded stream job.
+		// QEMU before 10.0.10 crashes in query-named-block-nodes while a concluded stream job
+		// exists, hence auto-dismiss.
 		job := object{"job-id": d.filling(), "device": used.Base, "speed": fillRate, "on-error": "report", "auto-dismiss": true}
 		if err := d.do(ctx, "block-stream", job); err != nil {
 			return fmt.Errorf("fill disk %s: %w", d.Name, err)
@@ -53,8 +53,8 @@ func (d BlocksDisk) Fill(ctx context.Context, tell func(done, total int64)) erro
 	}
 }
 
-// fillJob returns the disk's stream job, or nil if none runs. It dismisses a concluded job
-// that release 74ae0454 has started.
+// streamJob returns the disk's stream job, or nil if none is running. It dismisses a concluded job
+// left by release 74ae0454.
 func (d BlocksDisk) fillJob(ctx context.Context) (*job, error) {
 	now, err := d.findJob(ctx, d.filling())
 	if err != nil || now == nil || now.Status != "concluded" {
@@ -63,7 +63,8 @@ func (d BlocksDisk) fillJob(ctx context.Context) (*job, error) {
 	return nil, d.do(ctx, "job-dismiss", object{"id": d.filling()})
 }
 
-// filled returns an error if the disk still has a backing file after its stream job has ended.
+// checkStreamed returns an error if the disk still has a backing file after its stream job has
+// ended.
 func (d BlocksDisk) filled(ctx context.Context, used Nodes) error {
 	there, err := list(ctx, d.Monitor)
 	if err == nil && there[used.Base].Backing != "" {

@@ -10,29 +10,29 @@ import (
 	"strings"
 )
 
-// The activity log uses a copy-before-write filter. Before the first write to a cluster, the
-// filter sends the old data to the agent, which drops the data and stores one bit. A discard
-// through the snapshot-access node unlocks a range: its writes then pass without asking.
+// The activity log uses a copy-before-write filter. Before the first write to a cluster, the filter
+// sends the old data to the agent, which discards the data and stores one bit. A discard through
+// the snapshot-access node unlocks a range, whose writes then bypass the agent.
 //
 //	top -> intent (copy-before-write) -> low
 //	       |  `-> log (NBD client of the agent)
 //	unlock (snapshot-access, exported)
 //
-// Nothing locks a range again, so cooling replaces the whole filter.
+// A range cannot be locked again, so shrinking the hot set replaces the whole filter.
 
-// IntentDelay is how many seconds a write to a locked range waits for an agent that is away.
-// Then the filter lets all writes pass. The guard has removed the log before that.
+// ActivityLogReconnectSeconds is how long a write to a locked range waits for an unreachable agent.
+// After that the filter lets all writes pass; the guard has removed the log by then.
 const IntentDelay = 4
 
-// ErrNoFilter means that this QEMU process can never have the filter.
+// ErrNoFilter means that the activity log filter can never be installed in this QEMU process.
 var ErrNoFilter = errors.New("QEMU lacks the copy-before-write filter")
 
 func (d BlocksDisk) intentPrefix() string { return fmt.Sprintf("intent%d-", d.Number) }
 func (d BlocksDisk) logPrefix() string    { return fmt.Sprintf("log%d-", d.Number) }
 func (d BlocksDisk) unlock() string       { return fmt.Sprintf("unlock%d", d.Number) }
 
-// InstallFilters gives every disk a new filter in which all ranges are locked, and returns the
-// exports that unlock them. It waits for the writes that have passed the previous filters.
+// InstallFilters gives every disk a new filter with all ranges locked, and returns the exports that
+// unlock them. It waits for the writes that have passed the previous filters.
 func (t *Tracking) InstallFilters(ctx context.Context) (exports []string, err error) {
 	there, err := list(ctx, t.Monitor)
 	if err != nil {
@@ -42,7 +42,7 @@ func (t *Tracking) InstallFilters(ctx context.Context) (exports []string, err er
 	inserted := false
 	defer func() {
 		for _, d := range t.Disks {
-			if !inserted { // else every retry leaks two nodes; QEMU refuses those that are missing or in use
+			if !inserted { // or each retry leaks two nodes; QEMU rejects missing or busy ones
 				_ = d.do(ctx, "blockdev-del", object{"node-name": d.intentPrefix() + suffix})
 				_ = d.do(ctx, "blockdev-del", object{"node-name": d.logPrefix() + suffix})
 			}
@@ -97,7 +97,8 @@ func (t *Tracking) addUnlock(ctx context.Context, d BlocksDisk, suffix string) e
 	return d.do(ctx, "block-export-add", object{"type": "nbd", "id": d.unlock(), "node-name": d.unlock(), "name": d.unlock(), "writable": true})
 }
 
-// unlisted recognizes a QEMU that is built without a driver or an option, as that of RHEL is.
+// wrapUnsupported wraps err in ErrNoFilter if QEMU was built without the driver or option, as on
+// RHEL.
 func unlisted(err error) error {
 	if err != nil && slices.ContainsFunc([]string{"is not whitelisted", "does not accept value", "is unexpected"}, func(text string) bool { return strings.Contains(err.Error(), text) }) {
 		return fmt.Errorf("%w: %w", ErrNoFilter, err)
@@ -105,7 +106,7 @@ func unlisted(err error) error {
 	return err
 }
 
-// RemoveFilters removes all filters, also those that an earlier agent has left.
+// RemoveFilters removes all activity log filters, including those left by an earlier agent.
 func (t *Tracking) RemoveFilters(ctx context.Context) error {
 	there, err := list(ctx, t.Monitor)
 	if err != nil {
@@ -140,7 +141,8 @@ func (d BlocksDisk) removeUnlock(ctx context.Context, there map[string]node) err
 	return d.do(ctx, "blockdev-del", object{"node-name": d.unlock()})
 }
 
-// removeFilters deletes the filters in a list of nodes. None of them is in use any more.
+// removeFilters deletes the disk's filter nodes that are listed in graph. None of them may still be
+// in use.
 func (d BlocksDisk) removeFilters(ctx context.Context, there map[string]node) error {
 	for _, name := range slices.Concat(withPrefix(there, d.intentPrefix()), withPrefix(there, d.logPrefix())) {
 		if err := d.do(ctx, "blockdev-del", object{"node-name": name}); err != nil {

@@ -7,7 +7,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Full says whether a guest stands still for want of room for its disks, and for that alone.
+// pausedByENOSPC reports whether the guest is paused because a disk ran out of space, with no other
+// I/O error.
 func Full(ctx context.Context, monitor qmp.Executor) (bool, error) {
 	var guest struct {
 		Status string `json:"status"`

@@ -11,23 +11,22 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Mirror is the QEMU side of disk replication: one write-blocking mirror job a
-// disk into somebody's socket, and a read-only export of each disk for the compare.
+// DiskMirror is the QEMU side of disk replication. Each disk has a write-blocking mirror job to an
+// NBD server, and a read-only export for resync comparisons.
 type Mirror struct {
 	Monitor qmp.Executor
-	Disks   []string // names, in the order of the command line
-	Numbers []int    // of these disks
-	Target  string   // unix socket of an NBD server that has an export for each disk
-	Export  string   // QEMU's own NBD socket, with the same names
+	Disks   []string // disk names, in command line order
+	Numbers []int    // disk numbers, parallel to Disks
+	Target  string   // the target NBD server, with one export per disk
+	Export  string   // QEMU's NBD server, with the same export names
 }
 
-// ReconnectDelay is how many seconds QEMU holds mirror writes back for an agent
-// that is away. It is longer than the longest lease: the guard freezes the guest before
-// QEMU gives up and lets it write unreplicated. With IntentDelay a write waits 40 s at most.
+// MirrorReconnectSeconds is how long QEMU blocks mirrored writes while the agent is unreachable. It
+// exceeds the longest lease, so the guard freezes the guest before QEMU gives up and allows
+// unreplicated writes. Together with ActivityLogReconnectSeconds, a write waits at most 40 s.
 const ReconnectDelay = 36
 
-// cancelBound bounds the end of a mirror job; a job that hangs on its target is
-// forced.
+// mirrorCancelTimeout limits the wait for cancelled mirror jobs to end.
 const cancelBound = 5 * time.Second
 
 func (m *Mirror) run(ctx context.Context, command string, args object) error {
@@ -41,8 +40,8 @@ func targetNode(i int) string { return fmt.Sprintf("t%d", i) }
 func mirrorJob(i int) string  { return fmt.Sprintf("m%d", i) }
 func diskExport(i int) string { return "ex-" + First(i).Base }
 
-// Start makes everything anew: what an earlier agent left is taken down first.
-// Target must be served already.
+// Start creates the mirror jobs and exports, after removing any left by an earlier agent. A server
+// must already be listening on TargetSocket.
 func (m *Mirror) Start(ctx context.Context) error {
 	if err := m.Stop(ctx); err != nil {
 		return err
@@ -66,9 +65,9 @@ func (m *Mirror) Start(ctx context.Context) error {
 func (m *Mirror) startDisk(ctx context.Context, i int, name string, disk Nodes) error {
 	target := object{
 		"driver": "nbd", "node-name": targetNode(i), "export": name, "reconnect-delay": ReconnectDelay,
-		// Zeroes take no space in the replica either. A QEMU whose mirror passes a
-		// discard on (up to 10.0 its filter node drops it before any disk) must
-		// not lose it here: the disks would differ.
+		// Zeroes take no space in the replica either. If QEMU's mirror forwards a discard (up to
+		// 10.0 its filter node drops discards before they reach any disk), the target must not
+		// ignore it, or the disks would diverge.
 		"discard": "unmap", "detect-zeroes": "unmap",
 		"server": object{"type": "unix", "path": m.Target},
 	}
@@ -86,13 +85,12 @@ func (m *Mirror) startDisk(ctx context.Context, i int, name string, disk Nodes) 
 	return m.run(ctx, "block-export-add", export)
 }
 
-// Stop takes jobs, targets and exports down, as far as there are any. The guest's disks
-// are as before Start. It waits for writes that are under way: an ErrMirror says that a
-// mirror has failed, or its target does not answer, and is left for Force.
+// Stop removes all mirror jobs, targets and exports, and waits for in-flight writes. It returns
+// ErrMirror if a job has failed or its target does not answer; such a job needs ForceStop.
 func (m *Mirror) Stop(ctx context.Context) error { return m.end(ctx, false) }
 
-// Force is Stop for mirrors that have failed. No write of the guest may be under way:
-// QEMU frees what such a write still uses, and crashes.
+// ForceStop is Stop for failed mirror jobs. No guest write may be in flight, or QEMU crashes with a
+// use after free.
 func (m *Mirror) Force(ctx context.Context) error { return m.end(ctx, true) }
 
 func (m *Mirror) end(ctx context.Context, force bool) error {
@@ -117,9 +115,9 @@ func (m *Mirror) end(ctx context.Context, force bool) error {
 	return m.clear(ctx)
 }
 
-// clear removes targets and exports; there are no jobs any more.
+// removeTargets removes the target nodes and the exports. The jobs must have ended.
 func (m *Mirror) clear(ctx context.Context) error {
-	// Ends the exports too. Without a server there is nothing to stop.
+	// Stopping the server also removes its exports. The server may not be running.
 	if err := m.run(ctx, "nbd-server-stop", nil); err != nil && !strings.Contains(err.Error(), "not running") {
 		return fmt.Errorf("end the export of the disks: %w", err)
 	}
@@ -142,8 +140,8 @@ func (m *Mirror) clear(ctx context.Context) error {
 	return nil
 }
 
-// waitGone waits for cancelled jobs to end. A cancelled job may wait for its
-// target; yank cuts that connection, and then the job has failed.
+// waitForJobsToEnd waits for the cancelled jobs to end. A cancelled job may block on its target;
+// yank then cuts the connection, which fails the job.
 func (m *Mirror) waitGone(ctx context.Context, force bool) error {
 	ctx, cancel := context.WithTimeout(ctx, cancelBound)
 	defer cancel()
@@ -187,8 +185,8 @@ type blockJob struct {
 	Paused   bool   `json:"paused"`
 	IOStatus string `json:"io-status"`
 	Status   string `json:"status"`
-	Len      int64  `json:"len"`    // bytes that were, or are, on the way to the target
-	Offset   int64  `json:"offset"` // bytes that are there
+	Len      int64  `json:"len"`    // bytes written or in flight to the target
+	Offset   int64  `json:"offset"` // bytes that have reached the target
 	Error    string `json:"error"`
 }
 
@@ -199,11 +197,10 @@ func (m *Mirror) jobs(ctx context.Context) (jobs []blockJob, err error) {
 	return jobs, nil
 }
 
-// ErrMirror says that a mirror job is gone or failed: writes of the guest may
-// have gone past it.
+// ErrMirror means that a mirror job is missing or has failed, so guest writes may have bypassed it.
 var ErrMirror = errors.New("the mirror of a disk has failed")
 
-// Check returns nil if every disk's job carries the guest's writes now.
+// Check returns nil if every disk's mirror job is currently replicating writes.
 func (m *Mirror) Check(ctx context.Context) error {
 	jobs, err := m.jobs(ctx)
 	if err != nil {
@@ -214,8 +211,8 @@ func (m *Mirror) Check(ctx context.Context) error {
 		if n < 0 {
 			return fmt.Errorf("disk %s has no mirror job: %w", name, ErrMirror)
 		}
-		// A paused guest pauses nothing here; a job that met an error is paused
-		// with an I/O status, and stays paused when a `cont` has made that "ok".
+		// Pausing the guest does not pause a job. A job that hit an error is paused with an I/O
+		// status, and stays paused after `cont` has reset that status to "ok".
 		if j := jobs[n]; !j.Ready || j.Paused || j.IOStatus != "ok" || j.Error != "" {
 			return fmt.Errorf("disk %s: mirror job is %s, I/O %s %s: %w", name, j.Status, j.IOStatus, j.Error, ErrMirror)
 		}
@@ -223,8 +220,9 @@ func (m *Mirror) Check(ctx context.Context) error {
 	return nil
 }
 
-// Waiting says which of the missing disks, whose mirror has not connected, has a write
-// under way; it is empty if none has. An error says that a mirror is not good.
+// BlockedDisk returns the name of a disk in disconnected that has a write in flight, or "" if there
+// is none. disconnected lists the disks whose mirror has not connected to the target. BlockedDisk
+// fails if a mirror job or an export is unhealthy.
 func (m *Mirror) Waiting(ctx context.Context, missing []string) (waiting string, err error) {
 	if err := m.Check(ctx); err != nil {
 		return "", err

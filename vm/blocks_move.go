@@ -11,25 +11,26 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// BlocksDisk is one of a running guest.
+// BlockDevice controls the block graph of one disk of a running guest.
 type BlocksDisk struct {
 	Monitor qmp.Executor
 	Number  int
-	Name    string // under which it is exported, if it is
-	// Preallocated: its space is taken, and what the guest discards is not given back.
+	Name    string // the disk's name, also used for its NBD export
+	// Preallocated means that the disk's space is reserved and discards are ignored.
 	Preallocated bool
-	// Device is what QEMU throttles it by; empty: it cannot.
+	// ThrottleID is the device ID for block_set_io_throttle, or "" if the disk cannot be throttled.
 	Device string
-	Limits Limits // of all of the guest's disks
+	Limits Limits // shared by all of the guest's disks
 }
 
-// Names of what a move needs beside the nodes of the new file.
+// relocationJobID and sourceNode name the job and the temporary read-only node of a relocation.
 func (d BlocksDisk) job() string    { return fmt.Sprintf("move%d", d.Number) }
 func (d BlocksDisk) source() string { return fmt.Sprintf("from%d", d.Number) }
 
-const written = "moved" // since the copy began; a bitmap
+const written = "moved" // writes since the copy began
 
-// look is the time between two looks at a copy; soon that while the guest stands still.
+// Intervals for polling QEMU: copyPollInterval while the guest runs, fastPollInterval when it may
+// be paused.
 const (
 	look = 20 * time.Millisecond
 	soon = time.Millisecond
@@ -39,9 +40,9 @@ func (d BlocksDisk) do(ctx context.Context, command string, args object) error {
 	return d.Monitor.Execute(ctx, command, args, nil)
 }
 
-// Copy copies the disk to a file that is there, empty and as large, while the guest runs
-// on, until they differ by little. Finish follows, or Settle. tell hears how many bytes are
-// copied, and of how many.
+// Copy starts a relocation. It copies the disk to path, an existing empty image of the same size,
+// while the guest runs, until at most maxFinalCopy bytes differ. The caller must follow with
+// FinishCopy or SettleRelocation. progress receives the bytes copied and the total.
 func (d BlocksDisk) Copy(ctx context.Context, path, format string, tell func(done, total int64)) error {
 	there, err := list(ctx, d.Monitor)
 	if err != nil {
@@ -53,8 +54,8 @@ func (d BlocksDisk) Copy(ctx context.Context, path, format string, tell func(don
 			return fmt.Errorf("open %s: %w", path, err)
 		}
 	}
-	// What is written from now on is copied again. QEMU copies all of a disk thin only from
-	// a node that nothing uses.
+	// The bitmap records writes from now on, to be copied again. The extra source node is needed
+	// because QEMU makes a sparse full copy only from a node that nothing else uses.
 	bitmap := object{"node": used.Base, "name": written, "granularity": chunk}
 	source := object{"driver": "raw", "node-name": d.source(), "file": used.Base, "read-only": true}
 	if err := d.do(ctx, "block-dirty-bitmap-add", bitmap); err != nil {
@@ -64,8 +65,8 @@ func (d BlocksDisk) Copy(ctx context.Context, path, format string, tell func(don
 		return fmt.Errorf("read the disk: %w", err)
 	}
 	began, copied := time.Now(), int64(0)
-	// Each checkpoint's pause waits for what is under way to the new file, and each flush of
-	// the guest for what the host has not written of it yet: both are kept small.
+	// Checkpoint pauses wait for in-flight writes to the new file, and guest flushes wait for its
+	// unsynced data. The small buffer and the frequent syncs keep both waits short.
 	copying := object{"device": d.source(), "target": target.Base, "sync": "full", "buf-size": 1 << 20}
 	unsynced := error(nil)
 	err = d.run(ctx, look, "blockdev-mirror", copying, func(done, total int64) {
@@ -80,7 +81,7 @@ func (d BlocksDisk) Copy(ctx context.Context, path, format string, tell func(don
 		return fmt.Errorf("copy to %s: %w", path, err)
 	}
 	for pace := pace(0); ; {
-		if err := disk.Sync(path); err != nil { // before the guest waits for that
+		if err := disk.Sync(path); err != nil { // now, so that the final pause need not
 			return err
 		}
 		left, err := d.left(ctx, used)
@@ -99,7 +100,7 @@ func (d BlocksDisk) Copy(ctx context.Context, path, format string, tell func(don
 	}
 }
 
-// Finish copies the rest of a disk of a guest that stands still, and makes it durable.
+// FinishCopy copies the remaining data and makes the new file durable. The guest must be paused.
 func (d BlocksDisk) Finish(ctx context.Context) error {
 	there, err := list(ctx, d.Monitor)
 	if err != nil {
@@ -107,11 +108,11 @@ func (d BlocksDisk) Finish(ctx context.Context) error {
 	}
 	used, target := present(there, d.Number)
 	err = d.again(ctx, soon, used, target)
-	if err == nil { // from now on it is flushed as a guest's disk is
+	if err == nil { // the new file honours flushes from now on
 		err = d.do(ctx, "blockdev-reopen", object{"options": d.chain(target, there[target.File].File, there[target.Base].Driver, false)})
 	}
 	if err == nil {
-		err = d.do(ctx, "stop", object{}) // which flushes all that there is
+		err = d.do(ctx, "stop", object{}) // flushes all block nodes
 	}
 	if err != nil {
 		return fmt.Errorf("copy to %s: %w", there[target.File].File, err)
@@ -119,7 +120,7 @@ func (d BlocksDisk) Finish(ctx context.Context) error {
 	return disk.Sync(there[target.File].File)
 }
 
-// left is how many bytes were written to the disk since they were copied last.
+// dirtyBytes returns the number of bytes written to the disk since they were last copied.
 func (d BlocksDisk) left(ctx context.Context, used Nodes) (int64, error) {
 	there, err := list(ctx, d.Monitor)
 	if err != nil {
@@ -133,14 +134,14 @@ func (d BlocksDisk) left(ctx context.Context, used Nodes) (int64, error) {
 	return 0, errors.New("QEMU does not know what was written to the disk")
 }
 
-// again copies what was written since the last time.
+// copyDirty copies the data written since the previous pass.
 func (d BlocksDisk) again(ctx context.Context, wait time.Duration, used, target Nodes) error {
 	return d.run(ctx, wait, "blockdev-backup", object{
 		"device": used.Base, "target": target.Base, "sync": "bitmap", "bitmap": written, "bitmap-mode": "on-success",
 	}, func(int64, int64) {})
 }
 
-// run has a job copy, and waits for its end.
+// runJob starts a copy job and waits for it to end.
 func (d BlocksDisk) run(ctx context.Context, wait time.Duration, command string, args object, tell func(done, total int64)) error {
 	args["job-id"], args["auto-dismiss"] = d.job(), false
 	if err := d.do(ctx, command, args); err != nil {
@@ -156,12 +157,12 @@ func (d BlocksDisk) run(ctx context.Context, wait time.Duration, command string,
 		case now.Status == "concluded" && now.Error != "":
 			return errors.New(now.Error)
 		case now.Status == "concluded" && command == "blockdev-mirror" && !ended:
-			return errors.New("QEMU has given it up") // as for a target of another size
+			return errors.New("QEMU has given it up") // e.g. the target has another size
 		case now.Status == "concluded":
 			return d.do(ctx, "job-dismiss", object{"id": d.job()})
 		case now.Status == "ready" && !ended:
 			tell(now.Total, now.Total)
-			if err := d.do(ctx, "block-job-cancel", object{"device": d.job()}); err != nil { // it has all
+			if err := d.do(ctx, "block-job-cancel", object{"device": d.job()}); err != nil { // the copy is complete
 				return err
 			}
 			ended = true
@@ -176,8 +177,9 @@ func (d BlocksDisk) run(ctx context.Context, wait time.Duration, command string,
 	}
 }
 
-// chain are the nodes of a file, with the options that those of the command line have. One
-// that is being copied to is not flushed: each checkpoint's pause would wait for that.
+// fileNodes returns the blockdev-add options of the file and format nodes for path, matching those
+// on the command line. While copying is set the nodes ignore flushes, which every checkpoint pause
+// would otherwise wait for.
 func (d BlocksDisk) chain(n Nodes, path, format string, copying bool) []object {
 	file := object{"driver": "file", "node-name": n.File, "filename": path, "aio": "threads"}
 	base := object{"driver": format, "node-name": n.Base, "file": n.File, "detect-zeroes": "unmap"}
@@ -191,7 +193,7 @@ func (d BlocksDisk) chain(n Nodes, path, format string, copying bool) []object {
 	return []object{file, base}
 }
 
-// common are the options that all nodes of a disk have.
+// withCommonOptions adds the options that all nodes of a disk share, and returns options.
 func (d BlocksDisk) common(options object) object {
 	options["cache"], options["discard"] = object{"direct": false, "no-flush": false}, "unmap"
 	if d.Preallocated {
@@ -200,7 +202,8 @@ func (d BlocksDisk) common(options object) object {
 	return options
 }
 
-// slow bounds how many chunks the guest writes to the disk in a second; 0: it does not.
+// throttleWrites limits the guest's writes to the disk to rate chunks per second. A rate of 0
+// removes that limit.
 func (d BlocksDisk) slow(ctx context.Context, rate int64) error {
 	if d.Device == "" {
 		return nil
@@ -208,7 +211,7 @@ func (d BlocksDisk) slow(ctx context.Context, rate int64) error {
 	bound := d.Limits.Throttling(d.Device)
 	bound["iops_wr"] = rate
 	if rate != 0 {
-		bound["iops_size"] = chunk // a longer write counts as several
+		bound["iops_size"] = chunk // a larger write counts as several
 	}
 	if err := d.do(ctx, "block_set_io_throttle", bound); err != nil {
 		return fmt.Errorf("set how fast the guest may write to a disk: %w", err)
@@ -216,7 +219,7 @@ func (d BlocksDisk) slow(ctx context.Context, rate int64) error {
 	return nil
 }
 
-// job is one as QEMU lists it.
+// jobInfo is an entry of query-jobs.
 type job struct {
 	ID     string `json:"id"`
 	Status string `json:"status"`
@@ -225,7 +228,7 @@ type job struct {
 	Error  string `json:"error"`
 }
 
-// find is the disk's copy; nil: there is none.
+// relocationJob returns the disk's relocation job, or nil if there is none.
 func (d BlocksDisk) find(ctx context.Context) (*job, error) { return d.findJob(ctx, d.job()) }
 
 func (d BlocksDisk) findJob(ctx context.Context, id string) (*job, error) {

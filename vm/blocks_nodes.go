@@ -11,30 +11,31 @@ import (
 
 type object = map[string]any
 
-// Nodes are QEMU's names of the parts of a disk.
+// BlockNodes holds the names of the nodes in a disk's block graph.
 type Nodes struct {
-	Top  string // what the device uses and a mirror takes
-	Low  string // what views and moves reopen, so that the activity log's filter stays above them
-	Base string // what holds the content
+	Top  string // used by the device and the mirror job
+	Low  string // reopened by views and relocations, below the activity log filter
+	Base string // the format node
 	File string
 }
 
-// First are those of a disk of a QEMU that is started.
+// InitialNodes returns the node names that a disk has when QEMU starts.
 func First(disk int) Nodes { return named(disk, "") }
 
-// second are those of a disk that has moved, until it moves again.
+// alternateNodes returns the node names of a relocated disk. The next relocation switches back to
+// the initial names.
 func second(disk int) Nodes { return named(disk, "b") }
 
 func named(disk int, suffix string) Nodes {
 	return Nodes{fmt.Sprintf("top%d", disk), fmt.Sprintf("low%d", disk), fmt.Sprintf("d%d%s", disk, suffix), fmt.Sprintf("f%d%s", disk, suffix)}
 }
 
-// node is one as QEMU lists it.
+// blockNodeInfo is an entry of query-named-block-nodes.
 type node struct {
 	Name   string `json:"node-name"`
 	Driver string `json:"drv"`
 	File   string `json:"file"`
-	// Backing is the image that it is based on; empty: none.
+	// Backing is the node's backing image, or "" if it has none.
 	Backing string `json:"backing_file"`
 	Image   struct {
 		Size int64 `json:"virtual-size"`
@@ -44,10 +45,10 @@ type node struct {
 
 type bitmap struct {
 	Name  string `json:"name"`
-	Count int64  `json:"count"` // bytes
+	Count int64  `json:"count"` // dirty bytes
 }
 
-// path is the file that a node leads to.
+// path returns the file underlying the node, resolving QEMU's "json:" pseudo file names.
 func (n node) path() string {
 	text, described := strings.CutPrefix(n.File, "json:")
 	if !described {
@@ -82,8 +83,8 @@ func list(ctx context.Context, monitor qmp.Executor) (map[string]node, error) {
 	return byName, nil
 }
 
-// anchor returns the node whose child views and moves replace. A QEMU that an earlier version
-// has started has no Low node.
+// reopenParent returns the node whose child is replaced by views and relocations. A QEMU started by
+// an earlier release has no Low node.
 func anchor(there map[string]node, disk int) string {
 	if nodes := First(disk); there[nodes.Low].Name == "" {
 		return nodes.Top
@@ -91,7 +92,7 @@ func anchor(there map[string]node, disk int) string {
 	return First(disk).Low
 }
 
-// present are the nodes that a disk uses, and those that it does not.
+// activeNodes returns the set of node names that a disk currently uses, and the other set.
 func present(there map[string]node, disk int) (used, unused Nodes) {
 	used, unused = First(disk), second(disk)
 	if other, ok := there[unused.File]; ok && other.File == there[anchor(there, disk)].path() {
@@ -100,8 +101,8 @@ func present(there map[string]node, disk int) (used, unused Nodes) {
 	return used, unused
 }
 
-// Of are the nodes that these disks of a running guest use now, and their sizes as it
-// sees them; 0: QEMU does not know the disk.
+// queryDiskNodes returns the active nodes and the virtual size of each of the given disks. The size
+// is 0 if QEMU does not know the disk.
 func Of(ctx context.Context, monitor qmp.Executor, disks ...int) ([]Nodes, []int64, error) {
 	there, err := list(ctx, monitor)
 	if err != nil {

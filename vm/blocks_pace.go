@@ -2,20 +2,21 @@ package vm
 
 import "time"
 
-// What the guest writes while its disk is copied is copied again, and so on. A guest that
-// writes as fast as that would never be caught up with: its writes are slowed down, a
-// little more with each round that does not have half as much to copy as the one before.
+// A relocation recopies, pass by pass, whatever the guest wrote during the previous pass. That
+// never converges if the guest writes as fast as the disk is copied, so each pass that fails to
+// halve the remaining data throttles the guest's writes further.
 
 const (
-	chunk     = 64 << 10 // what is copied at least for a write
-	little    = 2 << 20  // what is copied while the guest stands still
-	leastRate = 16       // writes a second that a guest always has
+	chunk     = 64 << 10 // granularity of the dirty bitmaps
+	little    = 2 << 20  // most bytes left for the paused final pass
+	leastRate = 16       // floor of the throttle, in writes per second
 )
 
-// pace says how many writes a second the guest may have; 0: as many as it likes.
+// writeThrottle is the number of writes per second that the guest is allowed; 0 means unlimited.
 type pace int64
 
-// round takes in that so much was copied in that time, and so much was written meanwhile.
+// afterPass returns the throttle for the next pass, given the bytes copied in the last pass, the
+// bytes the guest wrote meanwhile and the duration of the pass.
 func (p pace) round(copied, written int64, took time.Duration) pace {
 	if written <= little || 2*written <= copied {
 		return p

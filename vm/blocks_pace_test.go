@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// TestPace has rounds of 100 MiB a second follow guests that write to other chunks all the
-// time: each is caught up with, and one that writes little is left alone.
+// TestWriteThrottleConverges simulates copy passes at 100 MiB/s against guests that keep dirtying
+// new chunks. Every copy must converge, and a guest that writes little must not be throttled.
 func TestPace(t *testing.T) {
 	const second = 100 << 20
 	for what, c := range map[string]struct {
-		writes int64 // a second, each to a chunk of its own
+		writes int64 // per second, each to a different chunk
 		slowed bool
 	}{
 		"idle": {0, false}, "writes a little": {200, false}, "as fast as the copy": {1600, true}, "much faster than that": {16000, true},

@@ -13,7 +13,7 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// dying is an agent that ends after some commands.
+// dyingMonitor simulates an agent that dies after a number of QMP commands.
 type dying struct {
 	qmp.Executor
 	left int
@@ -29,8 +29,8 @@ func (d *dying) Execute(ctx context.Context, command string, args, reply any) er
 	return d.Executor.Execute(ctx, command, args, reply)
 }
 
-// TestCutAnywhere has the agent die after each command of a move: the next one finds the
-// disk in the file on record, and nothing else open.
+// TestRelocationInterruptedAnywhere kills the agent after each command of a relocation in turn. The
+// next agent must end up with the disk in the recorded file and no other file open.
 func TestCutAnywhere(t *testing.T) {
 	b := newBench(t)
 	kept := map[bool]int{}

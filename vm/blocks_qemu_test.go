@@ -17,12 +17,12 @@ import (
 
 const size = 64 << 20
 
-// bench is a QEMU with one disk, and what is on record of it.
+// diskFixture is a QEMU with one disk, together with the agent's record of that disk.
 type bench struct {
 	t      *testing.T
 	dir    string
 	qemu   qmptest.QEMU
-	record string // the disk's file
+	record string // the disk's file according to the record
 	wrote  int
 }
 
@@ -41,15 +41,15 @@ func (b *bench) make(path, format string) {
 	}
 }
 
-// write has the guest write a pattern of its own to the next of 32 places.
+// write makes the guest write a new pattern to the next of 32 offsets.
 func (b *bench) write() {
 	b.t.Helper()
 	b.wrote++
 	b.qemu.IO(b.t, fmt.Sprintf("write -P %d %dM 64k", b.wrote%250+1, b.wrote%32))
 }
 
-// holds says that QEMU has the disk in the file on record, with all that was written,
-// reads it, and has no other open.
+// checkDisk verifies that QEMU uses the recorded file, that all writes can be read back, and that
+// no other file is open.
 func (b *bench) holds(what string) {
 	b.t.Helper()
 	for i := max(1, b.wrote-31); i <= b.wrote; i++ {
@@ -71,7 +71,7 @@ func (b *bench) holds(what string) {
 	}
 }
 
-// move has an agent move the disk, and put on record what it has decided.
+// relocate relocates the disk as the agent does, updating the record before the pivot.
 func (b *bench) move(d BlocksDisk, to, format string) (told int64, err error) {
 	err = d.Copy(b.t.Context(), to, format, func(done, _ int64) { told = done })
 	if err == nil {
@@ -84,9 +84,9 @@ func (b *bench) move(d BlocksDisk, to, format string) (told int64, err error) {
 	return told, err
 }
 
-// TestMove moves a disk to and fro between files and formats, under the mirror that it has.
-// It stays thin, and what the guest writes afterwards is in the new file alone, and in the
-// mirror's. Who reads its export reads the new file.
+// TestRelocate relocates a mirrored disk between files and formats. The disk must stay sparse,
+// later writes must reach only the new file and the mirror target, and the export must serve the
+// new file.
 func TestMove(t *testing.T) {
 	b := newBench(t)
 	peer := filepath.Join(b.dir, "peer.raw")
@@ -114,7 +114,7 @@ func TestMove(t *testing.T) {
 		}
 		b.write()
 		b.holds(to)
-		b.qemu.IO(t, "flush") // or another program does not see it in a qcow2 image
+		b.qemu.IO(t, "flush") // or other programs cannot see the write in a qcow2 image
 		var stat syscall.Stat_t
 		if err := syscall.Stat(to, &stat); err != nil || stat.Blocks*512 > 4<<20 {
 			t.Errorf("%s takes %d bytes: %v", to, stat.Blocks*512, err)
@@ -134,8 +134,8 @@ func TestMove(t *testing.T) {
 	}
 }
 
-// TestRunningGuestKeepsItsFile: what is on record does not count for a guest that runs: it
-// may have written since.
+// TestRunningGuestKeepsItsFile checks that a running guest is not switched to the recorded file,
+// because it may have written since the copy.
 func TestRunningGuestKeepsItsFile(t *testing.T) {
 	b := newBench(t)
 	b.write()

@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// Settle ends what is left of a move. If the guest stands still the disk is in the file at
-// path afterwards, as far as QEMU has it open; else it stays where it is. is and format say
-// where that is, as soon as it is settled: an error is then about what else there is to do,
-// such as to close the other file.
+// SettleRelocation completes or rolls back a relocation, wherever it was interrupted. If the guest
+// is paused and QEMU has the image at path open, the disk switches to that image; otherwise it
+// stays where it is. current and format describe the image in use as soon as that is certain. An
+// error returned along with them concerns only the cleanup, such as closing the other image.
 func (d BlocksDisk) Settle(ctx context.Context, path string) (is, format string, err error) {
 	if err := d.endJob(ctx); err != nil {
 		return "", "", err
@@ -30,8 +30,8 @@ func (d BlocksDisk) Settle(ctx context.Context, path string) (is, format string,
 	return there[used.File].File, there[used.Base].Driver, err
 }
 
-// exchange has the disk of a guest that stands still go on in the other nodes, and says
-// which it uses and does not use then; none: that is not known.
+// pivot switches the disk from one set of nodes to the other, unless the guest is running. It
+// returns the nodes that are in use and unused afterwards, or zero values if that is unknown.
 func (d BlocksDisk) exchange(ctx context.Context, parent string, from, to Nodes) (used, unused Nodes, err error) {
 	var guest struct {
 		Running bool `json:"running"`
@@ -42,7 +42,7 @@ func (d BlocksDisk) exchange(ctx context.Context, parent string, from, to Nodes)
 	if guest.Running {
 		return from, to, nil
 	}
-	// Who compares the disk by its export must not go on reading the old file.
+	// A resync that compares the disk through its export must not keep reading the old file.
 	exports, err := d.unexport(ctx, from)
 	if err != nil {
 		return used, unused, err
@@ -65,12 +65,13 @@ func (d BlocksDisk) exchange(ctx context.Context, parent string, from, to Nodes)
 	return used, unused, err
 }
 
-// unexport ends the exports of a disk, and names them.
+// unexport removes the exports of a disk's format node and returns their IDs.
 func (d BlocksDisk) unexport(ctx context.Context, nodes Nodes) (ids []string, err error) {
 	return d.endExports(ctx, func(_, node string) bool { return node == nodes.Base })
 }
 
-// endExports ends those that are meant, and waits until nobody reads them.
+// removeExports removes the exports selected by match, waits until they are gone and returns their
+// IDs.
 func (d BlocksDisk) endExports(ctx context.Context, meant func(id, node string) bool) (ids []string, err error) {
 	for {
 		var exports []struct {
@@ -104,7 +105,7 @@ func (d BlocksDisk) endExports(ctx context.Context, meant func(id, node string) 
 	}
 }
 
-// clear closes what the disk does not use.
+// removeUnused removes the relocation's bitmap and the nodes that the disk does not use.
 func (d BlocksDisk) clear(ctx context.Context, there map[string]node, used, unused Nodes) error {
 	for _, bitmap := range there[used.Base].Bitmaps {
 		if bitmap.Name != written {
@@ -128,7 +129,7 @@ func (d BlocksDisk) clear(ctx context.Context, there map[string]node, used, unus
 	return nil
 }
 
-// endJob ends a copy that is under way.
+// cancelRelocationJob cancels the relocation's copy job, if any, and waits until it is gone.
 func (d BlocksDisk) endJob(ctx context.Context) error {
 	for asked := false; ; {
 		now, err := d.find(ctx)
@@ -140,7 +141,7 @@ func (d BlocksDisk) endJob(ctx context.Context) error {
 			err = d.do(ctx, "job-dismiss", object{"id": d.job()})
 		case !asked:
 			err = d.do(ctx, "job-cancel", object{"id": d.job()})
-			asked = err == nil // else it has gone on by itself
+			asked = err == nil // an error means the job has changed state
 		}
 		if err != nil && ctx.Err() != nil {
 			return fmt.Errorf("end the copy of a disk: %w", err)

@@ -13,38 +13,39 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// A view is a disk as it was at one instant, while the guest writes on. What the guest
-// overwrites is copied to a scratch file first:
+// A view is a point-in-time image of a disk that the guest keeps writing to (QEMU's "image
+// fleecing"). Data is copied to a scratch file before the guest overwrites it:
 //
 //	device -> low -> c (copy-before-write) -> d -> f
-//	                 `-> o (what d had) -> s (the scratch file)
+//	                 `-> o (old data of d) -> s (scratch file)
 //	reader -> v (snapshot-access) -> c
 //
-// A scratch file that is slow or full ends the view, not the guest's write.
+// A slow or full scratch file breaks the view rather than the guest's write.
 
-// ViewPiece is how much of a view may be read at once, from a multiple of it. QEMU before 8.0
-// takes a longer read for one of the disk as it is now, if the guest has overwritten the
-// first piece of it and not all. For the same reason nobody may ask it for holes.
+// ViewReadSize is the largest read from a view, and its required alignment. QEMU before 8.0 serves
+// a longer read from the live disk if the guest has overwritten its first cluster but not all of
+// them. For the same reason a view must not be queried for holes.
 const ViewPiece = 64 << 10
 
-// Exports are the names of a view and of what it is made of: a piece that has data in the
-// view has it in Now, or in Old if that is asked later.
+// ViewExports holds the NBD export names of a view, the live disk and the scratch file. A cluster
+// that is allocated in the view is allocated in Live, or in Old provided that Old is queried after
+// Live.
 type Exports struct {
 	View, Now, Old string
-	// Changed has the bitmap Changes of what the guest may have written since an earlier view;
-	// empty: that is not known.
+	// Changed is the export whose bitmap ChangesBitmap marks what the guest may have written since
+	// an earlier view. It is empty if that is unknown.
 	Changed string
 }
 
-// Changes is the name of that bitmap.
+// ChangesBitmap is the name of the dirty bitmap in the export ViewExports.Changed.
 const Changes = "changes"
 
-// since begins the names of the bitmaps that note what the guest writes from the beginning of
-// a view on.
+// sincePrefix is the prefix of the bitmaps that record the guest's writes since the start of a
+// view.
 const since = "since-"
 
-// oldBound is how many seconds a write of the guest waits for the copy of what it
-// overwrites. QEMU before 9.1 counts no more than 4.
+// cbwTimeoutSeconds is how long a guest write waits for the old data to be copied. QEMU before 9.1
+// supports at most 4.
 const oldBound = 3
 
 func (d BlocksDisk) filter() string  { return fmt.Sprintf("c%d", d.Number) }
@@ -57,10 +58,10 @@ func (d BlocksDisk) exports() Exports {
 	return Exports{fmt.Sprintf("view%d", n), fmt.Sprintf("now%d", n), fmt.Sprintf("old%d", n), fmt.Sprintf("changed%d", n)}
 }
 
-// errNoViews: QEMU has what a view is made of, and opens none of it for others.
+// errNoViews means that QEMU's driver whitelist excludes the block drivers that a view needs.
 var errNoViews = errors.New("QEMU on this host cannot keep a disk as it was while a guest writes to it, as that of RHEL, Alma and Rocky cannot: shut the guest down first")
 
-// prepareView makes an empty scratch file for the view of a disk, and has QEMU open it.
+// prepareView creates an empty scratch file and adds the scratch and filter nodes to QEMU.
 func (d BlocksDisk) prepareView(ctx context.Context, tool disk.Tool, scratch string) error {
 	there, err := list(ctx, d.Monitor)
 	if err != nil {
@@ -90,12 +91,11 @@ func (d BlocksDisk) prepareView(ctx context.Context, tool disk.Tool, scratch str
 	return nil
 }
 
-// Views are those of all disks of a running guest.
+// DiskViews manages the point-in-time views of all disks of a running guest.
 type Views []BlocksDisk
 
-// Prepare makes ready that the disks can be seen as they are at one instant. What the guest
-// overwrites then is kept in files in the directory scratch, which is there and empty. End
-// follows, also after an error.
+// Prepare creates the scratch files and nodes of the views. scratch is an existing empty directory.
+// The caller must call End, even after an error.
 func (v Views) Prepare(ctx context.Context, tool disk.Tool, scratch string) error {
 	for _, d := range v {
 		if err := d.prepareView(ctx, tool, filepath.Join(scratch, d.Name)); err != nil {
@@ -105,8 +105,8 @@ func (v Views) Prepare(ctx context.Context, tool disk.Tool, scratch string) erro
 	return nil
 }
 
-// Begin has the prepared views be of this instant, which is the same for all. From now on it
-// is noted under this name what the guest writes.
+// Begin activates the prepared views atomically, so that all show the same point in time. It also
+// starts to record the guest's writes in bitmaps called name.
 func (v Views) Begin(ctx context.Context, name string) error {
 	if len(v) == 0 {
 		return nil
@@ -123,7 +123,7 @@ func (v Views) Begin(ctx context.Context, name string) error {
 		return fmt.Errorf("keep the disks as they are: %w", err)
 	}
 	var actions []object
-	for _, d := range v { // at the top, which stays when a disk moves
+	for _, d := range v { // on the top node, which survives a relocation
 		bitmap := object{"node": First(d.Number).Top, "name": since + name, "granularity": chunk}
 		actions = append(actions, object{"type": "block-dirty-bitmap-add", "data": bitmap})
 	}
@@ -133,8 +133,8 @@ func (v Views) Begin(ctx context.Context, name string) error {
 	return nil
 }
 
-// Since are the names of earlier views since which it is known what was written to all disks,
-// those first since which that is the least.
+// IncrementalBases returns the names of the earlier views that have a dirty bitmap on every disk,
+// ordered by the amount written since, smallest first.
 func (v Views) Since(ctx context.Context) (names []string, err error) {
 	if len(v) == 0 {
 		return nil, nil
@@ -161,7 +161,7 @@ func (v Views) Since(ctx context.Context) (names []string, err error) {
 	return names, nil
 }
 
-// Forget ends noting what was written since the views of which drop says so.
+// DropBitmaps removes the dirty bitmaps of the views for which drop returns true.
 func (v Views) Forget(ctx context.Context, drop func(name string) bool) error {
 	for _, d := range v {
 		there, err := list(ctx, d.Monitor)
@@ -182,14 +182,14 @@ func (v Views) Forget(ctx context.Context, drop func(name string) bool) error {
 	return nil
 }
 
-// raw returns the options of one of the disk's pass-through nodes above a child.
+// rawNode returns the options of one of the disk's pass-through nodes, with the given child.
 func (d BlocksDisk) raw(name, child string) object {
 	return d.common(object{"driver": "raw", "node-name": name, "file": child})
 }
 
-// Show exports the view of the i-th disk, and what was written since an earlier one if that
-// has a name. QEMU's NBD server is on socket; who begins to mirror the disks starts it anew,
-// and then the view is to be shown again.
+// Export exports the view of the i-th disk on QEMU's NBD server at socket. If earlier names a
+// previous view, the writes since that view are exported too. DiskMirror.Start restarts the NBD
+// server, after which Export must be called again.
 func (v Views) Show(ctx context.Context, i int, socket, earlier string) (Exports, error) {
 	names := v[i].exports()
 	if earlier == "" {
@@ -198,8 +198,7 @@ func (v Views) Show(ctx context.Context, i int, socket, earlier string) (Exports
 	return names, v[i].showView(ctx, socket, names, earlier)
 }
 
-// End takes down what there is of views, also those that an earlier agent has left. The guest
-// may run.
+// End removes all views, including those left by an earlier agent. The guest may be running.
 func (v Views) End(ctx context.Context) (err error) {
 	for _, d := range v {
 		err = errors.Join(err, d.endView(ctx))
@@ -242,7 +241,7 @@ func (d BlocksDisk) showView(ctx context.Context, socket string, names Exports, 
 	return nil
 }
 
-// copyBitmap copies one that goes on to one that does not, as an export wants it.
+// copyBitmap copies a recording bitmap to a disabled one, as an export requires.
 func (d BlocksDisk) copyBitmap(ctx context.Context, node, from string) error {
 	err := d.do(ctx, "block-dirty-bitmap-add", object{"node": node, "name": Changes, "granularity": chunk, "disabled": true})
 	if err == nil {
@@ -277,7 +276,7 @@ func (d BlocksDisk) endView(ctx context.Context) error {
 		}
 	}
 	used, _ := present(there, d.Number)
-	// Without the filter this changes nothing.
+	// This is a no-op if the filter was never inserted.
 	if err := d.do(ctx, "blockdev-reopen", object{"options": []object{d.raw(anchor(there, d.Number), used.Base)}}); err != nil {
 		return fmt.Errorf("end the view of a disk: %w", err)
 	}

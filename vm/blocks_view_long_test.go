@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// TestViewCutAnywhere has the agent die after each command: the next one ends what there is,
-// and the disk has all that was written.
+// TestViewInterruptedAnywhere kills the agent after each command in turn. The next agent must be
+// able to remove the partial view, and the disk must have all writes.
 func TestViewCutAnywhere(t *testing.T) {
 	b := newBench(t)
 	for commands := 0; ; commands++ {

@@ -16,7 +16,7 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// seen reads a view piece by piece.
+// readView reads a view in requests of ViewReadSize.
 func (b *bench) seen(socket string, of Exports) []byte {
 	b.t.Helper()
 	path := filepath.Join(b.dir, "seen.raw")
@@ -36,7 +36,7 @@ func (b *bench) content(path string) []byte {
 	return content
 }
 
-// nodes are all that QEMU has.
+// nodeNames returns the names of QEMU's block nodes, except generated ones.
 func (b *bench) nodes() (names []string) {
 	b.t.Helper()
 	there, err := list(b.t.Context(), b.qemu)
@@ -51,9 +51,9 @@ func (b *bench) nodes() (names []string) {
 	return names
 }
 
-// TestView reads a disk as it was at one instant, while the guest overwrites it, discards
-// and writes zeroes, also under a mirror, which carries all of that. Nothing is left of the
-// view.
+// TestView checks that a view keeps showing its point in time while the guest overwrites, discards
+// and zeroes data, with and without a mirror. The mirror must receive all writes, and End must
+// leave no nodes behind.
 func TestView(t *testing.T) {
 	b := newBench(t)
 	views, socket := Views{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
@@ -82,14 +82,14 @@ func TestView(t *testing.T) {
 		if err != nil || len(known) != min(n+1, 2) || known[0] != fmt.Sprint(n) {
 			t.Fatalf("round %d: it is known what was written since %v: %v", n, known, err)
 		}
-		earlier := "" // the one before this view
+		earlier := "" // the previous view
 		if n > 0 {
 			earlier = known[1]
 		}
 		if _, err := views.Show(t.Context(), 0, socket, earlier); err != nil {
 			t.Fatal(err)
 		}
-		names, err := views.Show(t.Context(), 0, socket, earlier) // as after its server was started anew
+		names, err := views.Show(t.Context(), 0, socket, earlier) // again, as after an NBD server restart
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -116,8 +116,8 @@ func TestView(t *testing.T) {
 	}
 }
 
-// listed is a QEMU that opens only the block drivers of a list, as that of RHEL.
-type listed map[string]bool // its nodes
+// whitelistQEMU fakes a QEMU with a block driver whitelist, like RHEL's.
+type listed map[string]bool // the names of its nodes
 
 func (l listed) Execute(_ context.Context, command string, args, reply any) error {
 	a, _ := args.(object)
@@ -141,7 +141,8 @@ func (l listed) Execute(_ context.Context, command string, args, reply any) erro
 	return nil
 }
 
-// TestNoView: the user is told what to do where QEMU has no views, and nothing is left of the try.
+// TestViewUnsupported checks that the error advises the user when QEMU lacks the drivers for views,
+// and that no nodes are left behind.
 func TestNoView(t *testing.T) {
 	qemu := listed{"top0": true, "d0": true, "f0": true}
 	views := Views{{Monitor: qemu, Name: "disk"}}
@@ -153,7 +154,7 @@ func TestNoView(t *testing.T) {
 	}
 }
 
-// differences are the first byte of each 64 KiB that two disks do not have in common.
+// differences describes each 64 KiB chunk in which two disks differ, by its first byte.
 func differences(got, want []byte) (text string) {
 	for at := 0; at < min(len(got), len(want)); at += chunk {
 		if !bytes.Equal(got[at:at+chunk], want[at:at+chunk]) {
@@ -163,7 +164,7 @@ func differences(got, want []byte) (text string) {
 	return text
 }
 
-// scratch is a new directory.
+// scratch returns a new empty directory.
 func (b *bench) scratch() string {
 	b.t.Helper()
 	dir, err := os.MkdirTemp(b.dir, "scratch")
@@ -173,7 +174,7 @@ func (b *bench) scratch() string {
 	return dir
 }
 
-// mirror begins that of the disk, which is copied whole first.
+// startMirror copies the disk in full and starts a mirror job to the copy.
 func (b *bench) mirror() {
 	b.t.Helper()
 	b.qemu.IO(b.t, "flush")
@@ -194,10 +195,10 @@ func (b *bench) mirror() {
 	}
 }
 
-// TestViewWithoutRoom has the guest overwrite more than the scratch file has room for: the view
-// cannot be read any more, and the guest does not notice.
+// TestViewScratchFull makes the guest overwrite more than fits in the scratch file. Reading the
+// view must fail, and the guest must be unaffected.
 func TestViewWithoutRoom(t *testing.T) {
-	// Mounted first: a QEMU with mounts of its own sees none that come later.
+	// Mount first, because a QEMU in its own mount namespace does not see later mounts.
 	small := t.TempDir()
 	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=512k", "none", small).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

@@ -13,34 +13,36 @@ const (
 	OSWindows    = "windows"
 	BusVirtio    = "virtio"
 	BusSATA      = "sata"
-	BusFirmware  = "firmware" // the disk is the flash of UEFI
-	BusTPM       = "tpm"      // it has what the TPM keeps
+	BusFirmware  = "firmware" // the disk is the UEFI flash
+	BusTPM       = "tpm"      // the disk holds the TPM's persistent state
 	ModelVirtio  = "virtio"
 	ModelE1000E  = "e1000e"
 )
 
-// SATAPorts are those of the board, for disks and CD drives.
+// SATAPorts is the number of SATA ports, which disks and CD-ROM drives share.
 const SATAPorts = 6
 
-// bootCD stands for the CD drives in Spec.Boot.
+// bootCD stands for the CD-ROM drives in Spec.Boot.
 const bootCD = "cdrom"
 
-// yes reads a switch that is off unless the user said otherwise.
+// isTrue returns the value of an optional flag that defaults to false.
 func yes(b *bool) bool { return b != nil && *b }
 
-// HasTPM says whether the guest has one.
+// HasTPM reports whether the guest has a TPM.
 func (s Spec) HasTPM() bool { return yes(s.TPM) }
 
-// OnBoard says that the disk is none to the guest, but the memory of a chip.
+// IsInternal reports whether the disk backs the UEFI flash or the TPM, and so is not visible to the
+// guest as a disk.
 func (d Disk) OnBoard() bool { return d.Bus == BusFirmware || d.Bus == BusTPM }
 
-// diskOn is the first disk on a bus; -1: there is none.
+// firstDiskOn returns the index of the first disk on bus, or -1 if there is none.
 func (s Spec) diskOn(bus string) int {
 	return slices.IndexFunc(s.Disks, func(d Disk) bool { return d.Bus == bus })
 }
 
-// boardDefaults gives Windows what it needs to be installed, and chips their disks. For other guests
-// what is usual is left unsaid: then a peer with version 0.1.0 knows the machine.
+// boardDefaults selects the hardware that Windows needs for installation, and adds the firmware and
+// TPM disks. For other guests, fields with the default value are cleared so that a peer running
+// version 0.1.0 understands the spec.
 func (s Spec) boardDefaults(h Host) Spec {
 	windows := s.OS == OSWindows
 	word := func(said *string, usual, forWindows string) {
@@ -72,7 +74,7 @@ func (s Spec) boardDefaults(h Host) Spec {
 	if windows {
 		s.CPUs, s.Memory = either(s.CPUs, min(2, either(h.CPUs, 2))), either(s.Memory, 4*GiB)
 	}
-	if windows || len(s.CDROMs) > 0 { // installers want a screen
+	if windows || len(s.CDROMs) > 0 { // installers need a display
 		s.Display = either(s.Display, DisplayVNC)
 	}
 	if s.Firmware == FirmwareUEFI && s.diskOn(BusFirmware) < 0 {
@@ -125,7 +127,7 @@ func (s Spec) checkBoard(f *findings) {
 	}
 }
 
-// port is that of a SATA disk.
+// sataPort returns the SATA port of the disk with the given index.
 func (s Spec) port(disk int) (n int) {
 	for _, d := range s.Disks[:disk] {
 		if d.Bus == BusSATA {
@@ -135,8 +137,9 @@ func (s Spec) port(disk int) (n int) {
 	return n
 }
 
-// bootIndex puts what Boot names before all else, which keeps its place: disks, then CDs. So an
-// installer starts while the disk is empty, and never again.
+// bootIndex returns a device's bootindex. Devices named in Spec.Boot come first; the others keep
+// the default order of disks, then CD-ROMs. An installer therefore boots only while the disk is
+// empty.
 func (s Spec) bootIndex(name string, place int) int {
 	rank := slices.Index(s.Boot, name)
 	if rank < 0 {
@@ -145,34 +148,35 @@ func (s Spec) bootIndex(name string, place int) int {
 	return rank*(maxDisks+MostDrives) + place + 1
 }
 
-// diskDevice is what has a disk.
+// diskDeviceArguments returns the QEMU arguments of the device that uses the i-th disk.
 func (s Spec) diskDevice(i int, l Layout) []string {
 	d, n, top := s.Disks[i], s.DiskNumber(i), First(s.DiskNumber(i)).Top
 	rest := fmt.Sprintf("serial=%s,bootindex=%d", escape(d.Name), s.bootIndex(d.Name, i))
 	switch d.Bus {
 	case BusFirmware:
-		// A guest that sleeps has no checkpoints. With Secure Boot only the firmware writes the flash.
+		// S3 is disabled because a suspended guest cannot be checkpointed. With Secure Boot only
+		// the firmware may write the flash.
 		line := []string{"-machine", "pflash0=" + top, "-global", "ICH9-LPC.disable_s3=1"}
 		if yes(s.SecureBoot) {
 			line = append(line, "-machine", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
 		}
 		return line
-	case BusTPM: // tpm-crb and ppi have memory that no state holds
+	case BusTPM: // tpm-crb and ppi have memory that the device state omits
 		return []string{
 			"-chardev", "socket,id=swtpm,path=" + escape(l.TPMSocket()),
 			"-tpmdev", "emulator,id=tpm0,chardev=swtpm", "-device", "tpm-tis,tpmdev=tpm0,ppi=off",
 		}
 	case BusSATA:
-		if s.Protection.Level != ProtectNone { // a drain during a TRIM hangs QEMU before 10.0.10, and a mirror drops it anyway
+		if s.Protection.Level != ProtectNone { // a drain during a TRIM hangs QEMU before 10.0.10; the mirror drops TRIMs anyway
 			rest += ",discard_granularity=0"
 		}
 		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.port(i), top, rest)}
 	}
-	// The number of queues is part of the state, so it does not follow the number of vCPUs.
+	// The number of queues is part of the device state, so it must not follow the number of vCPUs.
 	return []string{"-device", plugged(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) + rest}
 }
 
-// boardArguments are the CD drives and the tablet.
+// boardArguments returns the QEMU arguments of the CD-ROM drives and the tablet.
 func boardArguments(s Spec, o Options) (line []string) {
 	for i := range s.CDROMs {
 		drive := fmt.Sprintf("if=none,id=medium%d,media=cdrom,readonly=on", i)

@@ -9,10 +9,11 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Board is the firmware, the TPM and the CD drives of a machine that runs.
+// Board gives access to the firmware, the TPM and the CD-ROM drives of a running machine.
 type Board struct{ *Machine }
 
-// prepareTPM has swtpm find what the guest's TPM knows.
+// prepareTPM sets up swtpm's state directory for a start: from the TPM disk for a boot, or empty
+// for an incoming state.
 func prepareTPM(ctx context.Context, r Request) error {
 	i := r.Spec.diskOn(BusTPM)
 	if i < 0 {
@@ -32,8 +33,9 @@ func prepareTPM(ctx context.Context, r Request) error {
 	return r.Layout.TPM().Boot(content)
 }
 
-// StoreTPM writes what the guest's TPM has learned to its disk, which read reads. Nothing is written
-// while the guest stands still: it may be about to be another host's.
+// StoreTPM writes the TPM's persistent state to the TPM disk if it has changed. read returns the
+// content of that disk. Nothing is written while the guest is paused, because another host may be
+// about to become its owner.
 func (m Board) StoreTPM(ctx context.Context, read func() ([]byte, error)) error {
 	if !m.layout.TPM().Changed() {
 		return nil
@@ -49,7 +51,7 @@ func (m Board) StoreTPM(ctx context.Context, read func() ([]byte, error)) error 
 	})
 }
 
-// flash is the guest's UEFI. The caller holds m.devices.
+// flash returns the guest's UEFI flash, opening it on first use. The caller holds m.devices.mu.
 func (m Board) flash(ctx context.Context) (_ *Flash, err error) {
 	if m.devices.flash == nil {
 		m.devices.flash, err = Open(ctx, m.monitor, m.guard.PID())
@@ -57,7 +59,7 @@ func (m Board) flash(ctx context.Context) (_ *Flash, err error) {
 	return m.devices.flash, err
 }
 
-// firmwareOf divides a state into that of the devices, and all of the flash.
+// splitFirmware splits a saved state into QEMU's device state and the full content of the flash.
 func (m Board) firmwareOf(ctx context.Context, h Host, state []byte) (devices, content []byte, err error) {
 	if m.Spec().Firmware != FirmwareUEFI {
 		content, err = os.ReadFile(h.Firmware)
@@ -74,7 +76,8 @@ func (m Board) firmwareOf(ctx context.Context, h Host, state []byte) (devices, c
 	return devices, content, err
 }
 
-// CDs are the files in the guest's drives on this host; empty: none.
+// CDPaths returns the path of the image in each CD-ROM drive on this host, or "" for an empty
+// drive.
 func CDs(s Spec, l Layout) (paths []string) {
 	for _, d := range s.CDROMs {
 		paths = append(paths, d.In(l.Boot()))
@@ -82,7 +85,8 @@ func CDs(s Spec, l Layout) (paths []string) {
 	return paths
 }
 
-// LoadCD changes what is in a drive.
+// ChangeCD inserts the image of d into the given drive, or ejects the medium if d has none on this
+// host.
 func (m Board) LoadCD(ctx context.Context, drive int, d Drive) error {
 	return m.Exclusive(ctx, func(ctx context.Context) error { return Load(ctx, m.monitor, drive, d.In(m.layout.Boot())) })
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// BootID tells this boot of the host from the next; empty if the kernel does not say.
+// BootID returns the kernel's unique ID for this boot of the host, or "" if it is unavailable.
 func BootID() string {
 	data, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {

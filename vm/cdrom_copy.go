@@ -16,7 +16,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Bounds of a guest's drives, and of the bytes of a CD.
+// Limits on the number of CD-ROM drives per guest and on the size of an ISO image in bytes.
 const (
 	MostDrives = 2
 	MostSize   = 64 << 30
@@ -24,20 +24,21 @@ const (
 
 const sector = 2048
 
-// Drive is one in a guest's spec.
+// Drive is a CD-ROM drive in a Spec.
 type Drive struct {
-	// Image is the file that the CD was copied from; empty: there is none in the drive.
+	// Image is the path that the ISO image was copied from, or "" if the drive is empty.
 	Image string `yaml:"image,omitempty" json:"image,omitempty" msgpack:"image,omitempty"`
-	// Copy is the name of the guest's own.
+	// Copy is the file name of the guest's private copy of the image.
 	Copy string `yaml:"copy,omitempty" json:"copy,omitempty" msgpack:"copy,omitempty"`
 }
 
 var copyForm = regexp.MustCompile(`^cd-[0-9a-f]{16}\.iso$`)
 
-// IsCopy says whether a file's name is that of a copy.
+// IsISOCopyName reports whether name is the file name of a private copy of an ISO image.
 func IsCopy(name string) bool { return copyForm.MatchString(name) }
 
-// Named gives the drives with a name for each copy.
+// AssignISOCopyNames returns a copy of drives in which every drive with an image has a Copy name,
+// derived from the image's path, size and modification time.
 func Named(drives []Drive) []Drive {
 	drives = slices.Clone(drives)
 	for i, d := range drives {
@@ -54,10 +55,10 @@ func Named(drives []Drive) []Drive {
 	return drives
 }
 
-// Empty are as many drives, without their CDs.
+// EmptyDrives returns the same number of drives, without media.
 func Empty(drives []Drive) []Drive { return append([]Drive(nil), make([]Drive, len(drives))...) }
 
-// In is the path of the drive's copy in a directory; empty: there is none.
+// PathIn returns the path of the drive's private copy in dir, or "" if there is none.
 func (d Drive) In(dir string) string {
 	path := filepath.Join(dir, d.Copy)
 	if _, err := os.Stat(path); err != nil || !IsCopy(d.Copy) {
@@ -66,9 +67,9 @@ func (d Drive) In(dir string) string {
 	return path
 }
 
-// CdromCheck says whether a file is a whole CD or DVD, and how many bytes it has.
+// checkISO verifies that path is a complete CD or DVD image and returns its size in bytes.
 func CdromCheck(path string) (size int64, err error) {
-	info, err := os.Stat(path) // to open a pipe would wait for its other end
+	info, err := os.Stat(path) // first, because opening a FIFO would block
 	if err != nil {
 		return 0, err
 	}
@@ -96,7 +97,7 @@ func CdromCheck(path string) (size int64, err error) {
 	return info.Size(), nil
 }
 
-// Bring makes the copy in a directory, unless it is there.
+// CopyTo creates the drive's private copy in dir, unless it already exists.
 func (d Drive) Bring(ctx context.Context, dir string) error {
 	if d.Image == "" || d.In(dir) != "" {
 		return nil
@@ -117,7 +118,7 @@ func (d Drive) Bring(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	defer os.Remove(target.Name()) // has another name by then, if all went well
+	defer os.Remove(target.Name()) // a no-op after the rename
 	defer target.Close()
 	const piece = 64 << 20
 	for ; size > 0; size -= piece {
@@ -131,7 +132,8 @@ func (d Drive) Bring(ctx context.Context, dir string) error {
 	return os.Rename(target.Name(), filepath.Join(dir, d.Copy))
 }
 
-// Fits makes the directory, and refuses a copy that would take the last room of guests' disks there.
+// CheckISOSpace creates dir, and fails if a copy of size bytes would use up the free space that
+// guest disks on the same file system need.
 func Fits(dir string, size int64) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -143,7 +145,7 @@ func Fits(dir string, size int64) error {
 	return err
 }
 
-// CdromSweep removes the copies in a directory, whole or not, that are for none of the drives.
+// RemoveUnusedISOs removes the complete and partial ISO copies in dir that none of the drives uses.
 func CdromSweep(dir string, drives []Drive) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {

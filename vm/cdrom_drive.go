@@ -7,11 +7,12 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Device is QEMU's name for a drive.
+// cdromDeviceID returns the QEMU device ID of the i-th CD-ROM drive.
 func Device(i int) string { return fmt.Sprintf("cd%d", i) }
 
-// Load has a drive of a running guest hold the CD at path, or none if that is empty. The
-// guest's lock on the tray does not count: its user has spoken.
+// changeMedium inserts the image at path into the i-th drive of a running guest, or ejects the
+// medium if path is empty. It overrides the guest's tray lock, because the user asked for the
+// change.
 func Load(ctx context.Context, monitor qmp.Executor, i int, path string) error {
 	command, args := "eject", map[string]any{"id": Device(i), "force": true}
 	if path != "" {

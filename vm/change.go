@@ -9,23 +9,22 @@ import (
 	"vmctl/vm/parse"
 )
 
-// ChangeSpec applies a change, a spec in YAML or JSON that has only the fields
-// to change, to a spec. Lists are replaced whole. The result still wants
-// Defaults and Validate.
+// ChangeSpec applies change, a partial spec in YAML or JSON, to s. Lists are replaced rather than
+// merged. The result still needs Defaults and Validate.
 func ChangeSpec(s Spec, change []byte) (Spec, error) {
 	if len(change) > maxSpec {
 		return Spec{}, &SpecError{Name: s.Name, Problems: []string{"the change is too large"}}
 	}
 	s.Disks, s.NICs, s.CloudInit = slices.Clone(s.Disks), slices.Clone(s.NICs), s.CloudInit.Clone()
 	for _, b := range []**bool{&s.PVPanic, &s.RNG, &s.GuestAgent, &s.Standby, &s.SecureBoot, &s.TPM, &s.Tablet, &s.Hotplug, &s.Vhost} {
-		if *b != nil { // the decoder would write into the spec that is changed
+		if *b != nil { // or the decoder would modify the caller's spec
 			value := **b
 			*b = &value
 		}
 	}
 	var fields map[string]yaml.Node
 	if err := parse.Unmarshal(change, &fields); err == nil {
-		// The decoder would write into the list that is there.
+		// The decoder would otherwise overwrite the existing lists in place.
 		if _, ok := fields["disks"]; ok {
 			s.Disks = nil
 		}
@@ -61,7 +60,7 @@ func ChangeSpec(s Spec, change []byte) (Spec, error) {
 	return s, nil
 }
 
-// has says whether a mapping has a key.
+// hasYAMLKey reports whether a YAML mapping contains key.
 func has(mapping yaml.Node, key string) bool {
 	for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
 		if mapping.Content[i].Value == key {

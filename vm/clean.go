@@ -7,14 +7,14 @@ import (
 	"vmctl/vm/network"
 )
 
-// Clean removes what a guest that ended left outside its own directory: taps,
-// sockets and, unless keepRAM, its memory. A replica's memory is kept.
+// Clean removes what a stopped guest left outside its state directory: taps, sockets and, unless
+// keepRAM is set, the memory file. Set keepRAM if the memory file belongs to a replica.
 func Clean(p Platform, s Spec, l Layout, keepRAM bool) error {
 	if running(l) {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)
 	}
 	errs := []error{clearRuntime(l)}
-	for i := range maxNICs { // also of cards that it had
+	for i := range maxNICs { // including NICs that were removed
 		errs = append(errs, p.Network.Remove(network.TapName(s.UUID, i)))
 	}
 	if !keepRAM {
@@ -26,7 +26,7 @@ func Clean(p Platform, s Spec, l Layout, keepRAM bool) error {
 	return nil
 }
 
-// undoList takes steps back in reverse order.
+// undoList collects rollback steps and runs them in reverse order.
 type undoList []func() error
 
 func (u *undoList) add(step func() error) { *u = append(*u, step) }

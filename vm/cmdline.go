@@ -8,34 +8,35 @@ import (
 	"vmctl/vm/network"
 )
 
-// Options is how a guest comes up this time.
+// Options selects how QEMU is started for one run of a guest.
 type Options struct {
-	// Incoming waits for a state to be loaded (migrate-incoming); the guest
-	// stays paused after it until "cont".
+	// Incoming makes QEMU wait for a device state (migrate-incoming). The guest then stays paused
+	// until "cont".
 	Incoming bool
-	// Ahead, with Incoming, has the guest's memory come behind it; see LoadAhead.
+	// Postcopy, with Incoming, starts with empty memory that is filled on demand; see
+	// Machine.LoadPostcopy.
 	Ahead bool
-	// Offline has the cards hear nothing of the network, for a guest that may wait
-	// long; see Connect.
+	// Disconnected keeps network traffic from the NICs of a QEMU that may wait a long time for its
+	// guest; see Machine.ConnectNICs.
 	Offline bool
-	// Paused starts with the CPUs stopped.
+	// Paused starts with the vCPUs stopped.
 	Paused bool
-	// Replica runs from the disks a replica has: raw, in the guest's own
-	// directory.
+	// Replica runs from the replica's disks, which are raw files in the guest's state directory.
 	Replica bool
-	// Unplugged has cards on bridges and taps lead nowhere: nothing of this host is
-	// touched, and the state is that of a guest all the same.
+	// NoHostNetwork connects bridge and tap NICs to dummy hubs. The host's network is untouched,
+	// and the device state is the same as with taps.
 	Unplugged bool
-	// SameTaps takes the taps that the last QEMU of the guest has left, which had the same cards.
+	// ReuseTaps reuses the taps left by the guest's previous QEMU, which had the same NICs.
 	SameTaps bool
-	// NoVhost has QEMU move the packets of NICs with vhost-net; Start sets it on a host without that.
+	// NoVhost runs NICs that are configured for vhost-net without it. Start sets it if the host
+	// lacks vhost-net.
 	NoVhost bool
-	// CDs are the files in the drives; Start fills them in.
+	// CDs holds the path of the image in each CD-ROM drive. Start fills it in.
 	CDs []string
 }
 
-// PCI slots on the root bus. They never change: a state is loaded only into
-// the same devices at the same places. 0, 1 and 0x1f are the machine's own.
+// PCI slots on the root bus. They must never change, because a device state loads only into the
+// same devices at the same addresses. The machine type reserves 0, 1 and 0x1f.
 const (
 	slotSerialBus = 0x2
 	slotRNG       = 0x3
@@ -49,12 +50,12 @@ const (
 	slotBalloon   = 0x1d
 )
 
-// Cmdline is the QEMU line of a guest, its program first. It is pure, and for
-// one spec differs between hosts only in paths, disk formats and tap names.
+// Cmdline returns the QEMU command line of a guest, starting with the program. It is a pure
+// function; for a given spec, the result differs between hosts only in paths, disk formats and tap
+// names.
 //
-// RAM is a shared named file, so checkpoints copy it from outside QEMU. The
-// firmware is a read-only flash because a saved state holds no ROM: without it
-// a guest that was resumed could not reboot.
+// RAM is a shared file so that checkpoints can copy it from outside QEMU. The BIOS is a read-only
+// flash because a device state contains no ROMs, and a resumed guest could otherwise not reboot.
 func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 	line := []string{h.QEMU,
 		"-name", "guest=" + escape(s.Name) + ",process=" + escape("vm-"+s.Name),
@@ -80,8 +81,8 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 	line = append(line,
 		"-boot", "strict=on",
 		"-rtc", "base="+clock,
-		// A panicked guest stays, so that its end can be looked at; what
-		// follows is the restart policy's to say.
+		// A panicked guest stays paused so that it can be inspected. The restart policy decides
+		// what happens next.
 		"-action", "panic=pause",
 	)
 	line = append(line, controls(s, l)...)
@@ -117,8 +118,8 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 	return line
 }
 
-// alignment lets the host map guest RAM in huge pages. QEMU aligns a tmpfs file to 4 KiB by itself.
-// It is no part of the guest's state.
+// ramAlignment returns the option that lets the host map guest RAM with huge pages. By default QEMU
+// aligns a tmpfs file to only 4 KiB. The alignment is not part of the guest's state.
 func alignment(ram Size) string {
 	if ram%(2*MiB) != 0 {
 		return ""
@@ -126,8 +127,8 @@ func alignment(ram Size) string {
 	return ",align=2M"
 }
 
-// TapName is the tap of the guest's i-th card: its own for a bridge, the
-// user's for a tap, none on a user network.
+// TapName returns the tap device of the i-th NIC: a generated name for a bridge NIC, the user's tap
+// for a tap NIC, and "" for user networking.
 func (s Spec) TapName(i int) string {
 	switch n := s.NICs[i]; n.Type {
 	case NICBridge:
@@ -142,13 +143,12 @@ func accelArgument(accel string) string {
 	if accel == AccelKVM {
 		return "kvm"
 	}
-	// Translated code is bounded so that ResourceUse is true.
+	// The translation cache is limited so that ResourceUse is accurate.
 	return "tcg,thread=multi,tb-size=" + strconv.Itoa(int(translations/MiB))
 }
 
-// controls are the ways into the guest: two QMP sockets, as QEMU serves one
-// client on each; the serial console; the channel of the guest agent; and the
-// small devices.
+// controlArguments returns the QEMU arguments for the two QMP sockets (QEMU serves one client on
+// each), the serial console, the guest agent channel, the RNG and pvpanic.
 func controls(s Spec, l Layout) []string {
 	socket := func(id, path string) string {
 		return "socket,id=" + id + ",path=" + escape(path) + ",server=on,wait=off"
@@ -176,11 +176,12 @@ func controls(s Spec, l Layout) []string {
 	return line
 }
 
-// diskArguments build top -> low -> d -> file. The upper two only pass requests on: the mirror
-// and the activity log attach to top, and snapshots and moves to low.
+// diskArguments returns the QEMU arguments of the block graph top -> low -> d -> file. The upper
+// two nodes are pass-through: the mirror and the activity log attach to top, views and relocations
+// to low.
 func diskArguments(i int, d Disk, file DiskFile) []string {
-	// Through the page cache with the guest's flushes honoured: safe on every
-	// file system, tmpfs too.
+	// Use the page cache and honour the guest's flushes. That is safe on every file system,
+	// including tmpfs.
 	common := ",cache.direct=off,cache.no-flush=off,discard=unmap"
 	zeroes := ",detect-zeroes=unmap"
 	if d.Preallocate {
@@ -192,7 +193,7 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Base, node.File, common, zeroes),
 		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Low, node.Base, common),
 	}
-	if d.Bus == BusTPM { // no device has it, and only in JSON can a drive name the node below it
+	if d.Bus == BusTPM { // no device uses it, and -drive can name a child node only in JSON
 		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.Low)
 		return append(line, "-drive", "if=none,id="+TpmDrive+",file="+escape(top)+common)
 	}
@@ -221,7 +222,7 @@ func nicArguments(s Spec, i int, n NIC, o Options) []string {
 	}
 	return []string{
 		"-netdev", backend.String(),
-		// No boot ROM: a state holds none, and it would have to be equal.
+		// No option ROM: the device state omits it, so it would have to be identical on both hosts.
 		"-device", plugged(driver, fmt.Sprintf("net%d", i), slotNIC+i, n.Removable) +
 			fmt.Sprintf(",netdev=n%d,mac=%s,romfile=%s", i, n.MAC, options),
 	}
@@ -231,5 +232,5 @@ func device(driver, id string, slot int) string {
 	return fmt.Sprintf("%s,id=%s,bus=pcie.0,addr=0x%x", driver, id, slot)
 }
 
-// escape doubles the commas that separate QEMU's options.
+// escapeOption doubles commas, which separate QEMU's options.
 func escape(value string) string { return strings.ReplaceAll(value, ",", ",,") }

@@ -9,7 +9,7 @@ import (
 	"vmctl/vm/cloudinit"
 )
 
-// cmdlineCases are launched by TestQEMUAcceptsEveryLine too.
+// cmdlineCases returns the specs that the command line tests share.
 func cmdlineCases() map[string]Spec {
 	off := false
 	return map[string]Spec{
@@ -37,13 +37,13 @@ func TestCmdlineGolden(t *testing.T) {
 		s = s.Defaults(testHost())
 		l := NewLayout("/var/lib/vmctl", "/run/vmctl", "/dev/shm/vmctl", s.UUID)
 		line := strings.Join(Cmdline(s, l, testHost(), Options{}), "\n") + "\n"
-		// A saved state loads only into the line it was saved from: write it anew
-		// only if the hardware stays the same.
+		// A device state loads only into the hardware it was saved from. Update the golden files
+		// only if the virtual hardware stays the same.
 		golden.Compare(t, filepath.Join("cmdline", name+".golden"), line)
 	}
 }
 
-// hardware leaves out what may differ between two hosts.
+// hardwareArguments returns the arguments that must be identical on both hosts.
 func hardware(line []string) string {
 	var kept []string
 	for i := 1; i < len(line); i++ {
@@ -80,7 +80,8 @@ func TestCmdlineSameHardwareEverywhere(t *testing.T) {
 	}
 }
 
-// Every device has an id and an address of its own, up to the largest guest.
+// TestCmdlineAddressesAreUnique checks that every device of the largest possible guest has a unique
+// ID and address.
 func TestCmdlineAddressesAreUnique(t *testing.T) {
 	s := Spec{Name: "big"}
 	for range maxDisks {

@@ -12,7 +12,7 @@ import (
 	"vmctl/vm/host"
 )
 
-// jailOf is what the QEMU of a start may reach; nil: anything.
+// jailFor returns the sandbox for the QEMU of a start request, or nil if sandboxing is disabled.
 func jailOf(p Platform, r Request) (*guard.Jail, error) {
 	if !p.Jail {
 		return nil, nil
@@ -56,16 +56,17 @@ func jailOf(p Platform, r Request) (*guard.Jail, error) {
 	return j, err
 }
 
-// lent says whether a file is a disk of the user's own, and what that needs.
+// externalDiskNeeds reports whether path is one of the spec's existing disks (Disk.Path), and
+// returns what the sandbox must expose for that disk.
 func lent(s Spec, path string) (needs disk.Needs, is bool, err error) {
 	i := slices.IndexFunc(s.Disks, func(d Disk) bool { return d.Path == path })
 	if i >= 0 {
-		needs, err = disk.NeedsOf(path, s.Disks[i].Format, nil) // who adds it has compared them with other guests' disks
+		needs, err = disk.NeedsOf(path, s.Disks[i].Format, nil) // the caller that adds a disk checks for conflicts
 	}
 	return needs, i >= 0, err
 }
 
-// confined is the monitor of a QEMU that may be in a jail.
+// jailedMonitor wraps the monitor of a QEMU that may be sandboxed.
 type confined struct {
 	Monitor
 	door *guard.Door

@@ -9,23 +9,24 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Ended says how a guest was brought to its end.
+// ShutdownResult reports how Machine.Shutdown stopped a guest.
 type Ended string
 
-// Values of Ended.
+// Values of ShutdownResult.
 const (
-	EndedByGuest  Ended = "guest"      // it shut itself down when asked
-	EndedByQuit   Ended = "terminated" // it did not, QEMU was ended in order
+	EndedByGuest  Ended = "guest"      // the guest powered off on request
+	EndedByQuit   Ended = "terminated" // QEMU was terminated gracefully
 	EndedByKill   Ended = "killed"     // QEMU had to be killed
-	EndedAlready  Ended = "stopped"    // it was gone before it was asked
+	EndedAlready  Ended = "stopped"    // QEMU had already exited
 	quitBound           = 5 * time.Second
 	powerdownEach       = 5 * time.Second
 )
 
-// ByForce says whether what the guest had not written is lost.
+// WasForced reports whether QEMU was stopped without a guest shutdown, which loses the guest's
+// unwritten data.
 func (e Ended) ByForce() bool { return e == EndedByQuit || e == EndedByKill }
 
-// RunState asks QEMU what the guest does.
+// RunState queries QEMU for the guest's run state. It returns StateStopped if QEMU has exited.
 func (m *Machine) RunState(ctx context.Context) (RunState, error) {
 	if m.isGone() {
 		return StateStopped, nil
@@ -50,12 +51,12 @@ func (m *Machine) query(ctx context.Context) (RunState, error) {
 	return reply.Status, nil
 }
 
-// Silent says what to do about a guest whose QEMU does not answer.
+// UnresponsiveMessage returns the advice shown to the user when a guest's QEMU does not answer.
 func Silent(name string) string {
 	return fmt.Sprintf("its QEMU does not answer; if that lasts, end it with `vmctl vm kill %s` and boot the guest with `vmctl vm start %s`", name, name)
 }
 
-// execute runs a command that takes no arguments and no time.
+// execute runs a QMP command that has no arguments and should complete immediately.
 func (m *Machine) execute(ctx context.Context, command string, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, answer)
 	defer cancel()
@@ -69,7 +70,7 @@ func (m *Machine) execute(ctx context.Context, command string, reply any) error 
 	return nil
 }
 
-// change runs a command that changes the run state.
+// changeRunState runs a QMP command under Exclusive. verb names the operation in errors.
 func (m *Machine) change(ctx context.Context, what, command string) error {
 	return m.Exclusive(ctx, func(ctx context.Context) error {
 		if err := m.execute(ctx, command, nil); err != nil {
@@ -79,16 +80,18 @@ func (m *Machine) change(ctx context.Context, what, command string) error {
 	})
 }
 
-// Pause stops the guest's CPUs until Unpause.
+// Pause stops the guest's vCPUs until Unpause.
 func (m *Machine) Pause(ctx context.Context) error { return m.change(ctx, "pause", "stop") }
 
-// Unpause lets the guest's CPUs run.
+// Unpause resumes the guest's vCPUs.
 func (m *Machine) Unpause(ctx context.Context) error { return m.change(ctx, "unpause", "cont") }
 
-// LacksRoom says whether the guest stands still because its host had no room for a write.
+// IsPausedByENOSPC reports whether the guest is paused because a disk write found no free space on
+// the host.
 func LacksRoom(ctx context.Context, m *Machine) (bool, error) { return Full(ctx, m.monitor) }
 
-// WriteAgain has such a guest go on, and no other: QEMU repeats what it could not write.
+// ResumeAfterENOSPC resumes the guest if, and only if, it is paused for lack of free space. QEMU
+// retries the failed writes.
 func WriteAgain(ctx context.Context, m *Machine) error {
 	return m.Exclusive(ctx, func(ctx context.Context) error {
 		lacks, err := LacksRoom(ctx, m)
@@ -99,7 +102,7 @@ func WriteAgain(ctx context.Context, m *Machine) error {
 	})
 }
 
-// Reset is the reset button. A guest that had panicked runs again.
+// Reset performs a hard reset. A panicked guest runs again afterwards.
 func (m *Machine) Reset(ctx context.Context) error {
 	return m.Exclusive(ctx, func(ctx context.Context) error {
 		err := m.execute(ctx, "system_reset", nil)
@@ -116,9 +119,9 @@ func (m *Machine) Reset(ctx context.Context) error {
 	})
 }
 
-// Shutdown presses the power button and gives the guest the bound to shut
-// itself down; then QEMU is ended, in order if possible. It returns when QEMU
-// is gone and says which it was. If ctx ends first the guest may run on.
+// Shutdown presses the ACPI power button and waits up to timeout for the guest to power off. After
+// that it terminates QEMU, gracefully if possible. It returns once QEMU has exited. If ctx ends
+// first, the guest may keep running.
 func (m *Machine) Shutdown(ctx context.Context, bound time.Duration) (Ended, error) {
 	if m.isGone() {
 		return EndedAlready, nil
@@ -130,8 +133,8 @@ func (m *Machine) Shutdown(ctx context.Context, bound time.Duration) (Ended, err
 	if ctx.Err() != nil {
 		return "", fmt.Errorf("shut down guest %q: %w", m.Spec().Name, ctx.Err())
 	}
-	// QEMU may itself hang, on a peer's disk for example. The guard kills it
-	// then, so this is bounded too.
+	// QEMU itself may hang, for example on a write to the peer's disk. The guard then kills it, so
+	// this step has a time limit too.
 	if err := m.guard.Terminate(ctx, quitBound); err != nil {
 		m.log.Warn("the guest does not shut down; killing it", "error", err)
 		return EndedByKill, m.Kill(ctx)
@@ -145,13 +148,14 @@ func (m *Machine) Shutdown(ctx context.Context, bound time.Duration) (Ended, err
 	return EndedByQuit, nil
 }
 
-// powerdown reports whether the guest shut itself down in time.
+// powerdown presses the power button repeatedly and reports whether the guest shut down within
+// timeout.
 func (m *Machine) powerdown(ctx context.Context, bound time.Duration) bool {
 	limit := time.NewTimer(bound)
 	defer limit.Stop()
 	again := time.NewTicker(powerdownEach)
 	defer again.Stop()
-	// A monitor that hangs, or a long checkpoint, takes no more than the bound.
+	// A hung monitor or a long checkpoint must not extend the timeout.
 	pressing, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
 	for {
@@ -168,12 +172,13 @@ func (m *Machine) powerdown(ctx context.Context, bound time.Duration) bool {
 		case <-ctx.Done():
 			return false
 		case <-again.C:
-			// A guest that was still booting has not seen it.
+			// A guest that was still booting has missed the previous press.
 		}
 	}
 }
 
-// press presses the power button, if the guest is able to notice.
+// pressPowerButton resumes or wakes the guest if necessary and presses the power button. It reports
+// whether a shutdown can be expected.
 func (m *Machine) press(ctx context.Context) bool {
 	err := m.Exclusive(ctx, func(ctx context.Context) error {
 		state, err := m.query(ctx)
@@ -186,7 +191,7 @@ func (m *Machine) press(ctx context.Context) bool {
 			if err := m.execute(ctx, wake, nil); err != nil {
 				return err
 			}
-		case StateShutdown: // QEMU waits for the agent
+		case StateShutdown: // QEMU is waiting for Quit
 			return nil
 		case StateRunning:
 		default:
@@ -194,7 +199,7 @@ func (m *Machine) press(ctx context.Context) bool {
 		}
 		return m.execute(ctx, "system_powerdown", nil)
 	})
-	if m.isGone() { // the answer is lost if QEMU was faster
+	if m.isGone() { // QEMU may exit before it replies
 		return true
 	}
 	if err != nil && ctx.Err() == nil {
@@ -203,22 +208,23 @@ func (m *Machine) press(ctx context.Context) bool {
 	return err == nil
 }
 
-// WaitAfterShutdown tells QEMU whether to wait for Quit when the guest has shut down.
+// WaitAfterShutdown sets whether QEMU waits for Quit after the guest has shut down, instead of
+// exiting.
 func (m *Machine) WaitAfterShutdown(ctx context.Context, wait bool) error {
 	ctx, cancel := context.WithTimeout(ctx, answer)
 	defer cancel()
 	return m.monitor.Execute(ctx, "set-action", map[string]any{"shutdown": map[bool]string{false: "poweroff", true: "pause"}[wait]}, nil)
 }
 
-// Quit ends a QEMU that waits after the guest's shutdown.
+// Quit makes a QEMU exit that is waiting after the guest's shutdown.
 func (m *Machine) Quit(ctx context.Context) error {
-	if err := m.execute(ctx, "quit", nil); !errors.Is(err, qmp.ErrClosed) { // QEMU may exit before it answers
+	if err := m.execute(ctx, "quit", nil); !errors.Is(err, qmp.ErrClosed) { // QEMU may exit before it replies
 		return err
 	}
 	return nil
 }
 
-// Kill ends QEMU at once, as if the power was cut, and waits until it is gone.
+// Kill kills QEMU, which the guest experiences as a power cut, and waits for it to exit.
 func (m *Machine) Kill(ctx context.Context) error {
 	m.markRequested()
 	killErr := killBy(ctx, m.guard)
@@ -228,26 +234,28 @@ func (m *Machine) Kill(ctx context.Context) error {
 	return nil
 }
 
-// GiveUp kills the QEMU of a guest that has failed, and waits until it is gone. That is how the
-// guest has ended then, unless its user has ended it.
+// KillAsFailed kills the QEMU of a failed guest and waits for it to exit. The exit is reported with
+// reason, unless the user has also requested a stop.
 func (m *Machine) GiveUp(ctx context.Context, why ExitReason) error {
 	m.failed.Store(why)
 	return m.guard.Kill(ctx)
 }
 
-// Signs are what a guest shows of itself: whether its agent's port is open, and its disks' use.
+// Liveness holds a guest's externally visible signs of life: whether its guest agent port is open,
+// and its disk activity.
 type Signs = qmp.Signs
 
-// Signs looks at the guest from outside.
+// Liveness queries QEMU for the guest's signs of life.
 func (m *Machine) Signs(ctx context.Context) (Signs, error) { return qmp.Look(ctx, m.monitor, "qga") }
 
-// awaitGone works after Close too, when nobody watches any more.
+// waitForExit waits up to timeout for QEMU to exit. It also works after Close, when the watcher has
+// stopped.
 func (m *Machine) awaitGone(ctx context.Context, bound time.Duration) error {
 	limit := time.NewTimer(bound)
 	defer limit.Stop()
 	select {
 	case <-m.guard.Done():
-		<-m.finished // it is quick now
+		<-m.finished // the watcher is about to return
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

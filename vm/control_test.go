@@ -15,8 +15,7 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// scripted is a monitor and guard whose QEMU does what a test says, in the
-// time of a synctest bubble.
+// scriptedQEMU fakes both the monitor and the guard, for tests in a synctest bubble.
 type scripted struct {
 	mu       sync.Mutex
 	commands []string
@@ -193,7 +192,7 @@ func TestShortPausesAreNotReported(t *testing.T) {
 		if e := <-events; e.Kind != EventRunState || e.State != StatePaused {
 			t.Errorf("event %+v", e)
 		}
-		for range 20 { // it goes on, under checkpoints
+		for range 20 { // the guest resumes, and checkpoints continue
 			s.events <- qmp.Event{Name: "RESUME"}
 			time.Sleep(Settle / 2)
 			s.events <- qmp.Event{Name: "STOP"}
@@ -239,7 +238,7 @@ func TestMonitorLost(t *testing.T) {
 	})
 }
 
-// TestHungMonitor: who asks something of a QEMU that hangs hears what is left to do.
+// TestHungMonitor checks that the error from a hung QEMU tells the user how to kill the guest.
 func TestHungMonitor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, g := newScripted(t)
@@ -265,7 +264,7 @@ func TestExclusive(t *testing.T) {
 			if err := g.Unpause(ctx); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("a second operation did not wait: %v", err)
 			}
-			if n := len(s.commands); n != 1 { // the query at the start
+			if n := len(s.commands); n != 1 { // only the initial query-status
 				t.Errorf("commands while a checkpoint was taken: %v", s.commands)
 			}
 			return nil

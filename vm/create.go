@@ -12,11 +12,11 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Create makes a guest's directory on this host: disks from nothing or from
-// images, and copies of kernel and initrd. The spec is complete and valid.
-// images are those of its disks (FindImages), used lists the disk files of all other
-// guests (Files). fill, if not nil, writes to the disks, which are where a layout says. On
-// failure, or when ctx ends, nothing of it is left.
+// Create creates a guest's state directory on this host: its disks, empty or copied from images,
+// and copies of its kernel, initrd and ISO images. The spec must be complete and valid. images
+// comes from FindImages, and used lists the disk files of all other guests (see DiskPaths). fill,
+// if not nil, writes the disks' content at the paths of the Layout that it receives. If Create
+// fails or ctx ends, nothing is left behind.
 func Create(ctx context.Context, s Spec, l Layout, h Host, images Images, used []string, fill func(context.Context, Layout) error) (err error) {
 	defer func() { err = creating(s, err) }()
 	if err := l.Check(); err != nil {
@@ -71,17 +71,17 @@ func Create(ctx context.Context, s Spec, l Layout, h Host, images Images, used [
 	return disk.SyncDirectory(filepath.Dir(whole))
 }
 
-// partSuffix ends the names of directories of guests that are not whole yet.
+// partialSuffix marks the state directory of a guest that is still being created.
 const partSuffix = ".part"
 
-// Part is a guest's directory while it is being made.
+// PartialDir returns the guest's state directory while the guest is being created.
 func (l Layout) Part() string { return l.State + partSuffix }
 
-// IsPart says whether a directory is that of a guest which is being made.
+// IsPartialDir reports whether dir belongs to a guest that is being created.
 func IsPart(dir string) bool { return strings.HasSuffix(dir, partSuffix) }
 
-// RemoveParts removes what the end of an earlier agent has left of guests that it was
-// making. None may be made meanwhile.
+// RemovePartialDirs removes the directories of guests whose creation was interrupted by an agent's
+// exit. It must not run concurrently with Create.
 func RemoveParts(stateDir string) error {
 	parts, err := filepath.Glob(NewLayout(stateDir, "", "", "*"+partSuffix).State)
 	for _, dir := range parts {
@@ -93,7 +93,7 @@ func RemoveParts(stateDir string) error {
 	return nil
 }
 
-// creating says of an error what was attempted.
+// wrapCreateError adds the operation and the guest's name to a non-nil error.
 func creating(s Spec, err error) error {
 	if err == nil {
 		return nil
@@ -102,7 +102,7 @@ func creating(s Spec, err error) error {
 }
 
 func createDisk(ctx context.Context, tool disk.Tool, d Disk, l Layout, source disk.Image) error {
-	if d.Path != "" || d.Size == 0 && d.Image == "" { // it is there, or as large as the firmware that it gets
+	if d.Path != "" || d.Size == 0 && d.Image == "" { // an existing file, or the flash, which is created later
 		return nil
 	}
 	file := l.Disk(d, false)
@@ -148,8 +148,7 @@ func copyFile(from, to string) (err error) {
 	return target.Sync()
 }
 
-// Files lists the disk files of a guest on this host, for the conflict check
-// of others.
+// DiskPaths returns the paths of a guest's disk files on this host, for conflict checks.
 func Files(s Spec, l Layout, replica bool) []string {
 	var files []string
 	for _, d := range s.Disks {
@@ -158,8 +157,8 @@ func Files(s Spec, l Layout, replica bool) []string {
 	return files
 }
 
-// checkConflicts refuses a guest one of whose disks is another's, or twice its
-// own, by whatever name.
+// checkConflicts fails if one of the guest's disks is the same file, under any name, as another of
+// its disks or a file in used.
 func checkConflicts(s Spec, l Layout, o Options, used []string) error {
 	var mine []string
 	for _, path := range Files(s, l, o.Replica) {
@@ -178,8 +177,8 @@ func checkConflicts(s Spec, l Layout, o Options, used []string) error {
 	return nil
 }
 
-// Reusable says what keeps a guest from being run from the files that are here of it
-// already. used lists the disk files of all other guests.
+// CheckReusable returns an error if the guest cannot be run from its existing files on this host.
+// used lists the disk files of all other guests.
 func Reusable(s Spec, l Layout, replica bool, used []string) error {
 	if running(l) {
 		return fmt.Errorf("%w: its QEMU is still here", ErrRunning)
@@ -199,8 +198,8 @@ func Reusable(s Spec, l Layout, replica bool, used []string) error {
 	return checkConflicts(s, l, Options{Replica: replica}, used)
 }
 
-// Remove deletes everything of a stopped guest on this host. Disks that are
-// files outside its directory stay.
+// Remove deletes all files of a stopped guest on this host, except disks outside its state
+// directory.
 func Remove(l Layout) error {
 	if running(l) {
 		return fmt.Errorf("remove guest: %w: stop it first", ErrRunning)

@@ -12,14 +12,14 @@ const (
 	maxQueues = 16
 	// defaultQueues limits the default, because every checkpoint stops and starts every queue.
 	defaultQueues = 4
-	// mostSynICsForVhost keeps a guest within the 64 memory regions of vhost-net: the two SynIC pages
-	// of a vCPU cost up to four.
+	// maxSynICsForVhost keeps a guest within the 64 memory regions of vhost-net. The two SynIC
+	// pages of a vCPU take up to four regions.
 	mostSynICsForVhost = 12
 )
 
-// Accelerated gives a new guest under KVM the fast data path, as far as asked leaves that open and
-// both hosts support it: a queue for each vCPU, and vhost-net. A guest with protection
-// ft gets neither, because it is stopped many times a second. s is asked with its defaults.
+// WithFastIO enables one queue per vCPU and vhost-net for a new KVM guest, as far as both hosts
+// support them and requested leaves them unset. s is requested with its defaults applied. A guest
+// with protection ft gets neither, because it is paused many times a second.
 func (s Spec) Accelerated(asked Spec, h Host) Spec {
 	if h.Paired {
 		return s.accelerated(asked, h.offer(), h.Peer)
@@ -41,7 +41,8 @@ func (s Spec) accelerated(asked Spec, hosts ...host.QEMU) Spec {
 	return s.dataPathDefaults()
 }
 
-// dataPathDefaults leaves out what is off, so that a peer of 74ae0454 understands such a spec.
+// dataPathDefaults clears the fields of disabled features, so that a peer running release 74ae0454
+// understands the spec.
 func (s Spec) dataPathDefaults() Spec {
 	if s.Queues == 1 {
 		s.Queues = 0
@@ -52,15 +53,15 @@ func (s Spec) dataPathDefaults() Spec {
 	return s
 }
 
-// HasVhost reports whether the running QEMU can open vhost-net for another NIC. A jail has the
-// device only if the host had it at the start.
+// HasVhost reports whether the running QEMU can open vhost-net for another NIC. A sandbox contains
+// the device only if the host had it when QEMU started.
 func (m *Machine) HasVhost() bool {
 	_, err := os.Stat(fmt.Sprintf("/proc/%d/root%s", m.guard.PID(), host.VhostDevice))
 	return err == nil
 }
 
-// takesVhost reports whether vhost-net and multiqueue can serve the NIC. A tap of the user's may
-// have been made without them.
+// supportsVhost reports whether the NIC can use vhost-net and multiqueue. A user-supplied tap may
+// have been created without them.
 func (n NIC) takesVhost() bool {
 	return n.Type == NICBridge && either(n.Model, ModelVirtio) == ModelVirtio
 }
@@ -88,7 +89,7 @@ func (s Spec) tapOptions(i int, o Options) string {
 	return options
 }
 
-// nicOptions returns the options of the i-th NIC's device. They are part of the state.
+// nicOptions returns the options of the i-th NIC's device. They affect the device state.
 func (s Spec) nicOptions(i int) (options string) {
 	if n := s.NICQueues(i); n > 1 {
 		options = fmt.Sprintf(",mq=on,vectors=%d", 2*n+2)

@@ -42,7 +42,8 @@ func TestAccelerated(t *testing.T) {
 	}
 }
 
-// The guest's hardware does not depend on whether the host has vhost-net.
+// TestWithoutVhost checks that the guest's hardware does not depend on whether the host has
+// vhost-net.
 func TestWithoutVhost(t *testing.T) {
 	s := Spec{Name: "db", Queues: 2, Vhost: new(true), NICs: []NIC{{Bridge: "br0"}}}.Defaults(Host{})
 	with, without := Cmdline(s, Layout{}, Host{}, Options{}), Cmdline(s, Layout{}, Host{}, Options{NoVhost: true})

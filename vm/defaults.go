@@ -10,9 +10,9 @@ import (
 	"github.com/google/uuid"
 )
 
-// What a guest gets when its spec does not say.
+// Defaults for fields that a spec leaves unset.
 const (
-	// DefaultMachine is what a guest gets wherever QEMU has it.
+	// DefaultMachine is the machine type of new guests wherever QEMU supports it.
 	DefaultMachine = "pc-q35-7.2"
 	defaultMemory  = 512 * MiB
 
@@ -29,9 +29,9 @@ const (
 	defaultSettle       = 60 // seconds
 )
 
-// Defaults returns the spec with every open question answered, so that it
-// means the same on both hosts and after an upgrade. What the user said is
-// kept. accel "auto" becomes what works on h.
+// Defaults returns the spec with all unset fields filled in, so that it means the same on both
+// hosts and after an upgrade. Values set by the user are preserved. Accel "auto" becomes the
+// accelerator that works on h.
 func (s Spec) Defaults(h Host) Spec {
 	if s.UUID == "" {
 		s.UUID = uuid.NewString()
@@ -57,7 +57,7 @@ func (s Spec) Defaults(h Host) Spec {
 	s.Recovery = s.Recovery.Defaults()
 	for device, p := range map[string]**bool{devicePanic: &s.PVPanic, deviceRNG: &s.RNG, deviceSerialBus: &s.GuestAgent} {
 		value := on(*p)
-		if *p == nil { // a guest can do without
+		if *p == nil { // optional, so enabled only if both hosts have it
 			value = offered(h.offer().Devices, device) && offered(h.Peer.Devices, device)
 		}
 		*p = &value
@@ -109,7 +109,7 @@ func (r Restart) defaults() Restart {
 	return r
 }
 
-// guessType takes the network the other fields speak of.
+// inferType returns the NIC type implied by the other fields.
 func (n NIC) guessType() string {
 	switch {
 	case n.Bridge != "":
@@ -120,8 +120,8 @@ func (n NIC) guessType() string {
 	return NICUser
 }
 
-// deriveMAC gives the i-th card of a guest an address in QEMU's range. It
-// comes from the UUID, so both hosts agree without asking.
+// deriveMAC returns an address in QEMU's range for the i-th NIC of a guest. It is derived from the
+// guest's UUID, so both hosts compute the same address.
 func deriveMAC(id string, i int) string {
 	sum := sha256.Sum256([]byte(id + "/" + strconv.Itoa(i)))
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", sum[0], sum[1], sum[2])

@@ -12,19 +12,20 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrState: QEMU does not take a guest's state.
+// ErrDeviceState means that a device state could not be loaded.
 var ErrState = errors.New("load the device state")
 
-// devices is what the state of a machine's devices is saved through again and again.
+// deviceStateSaver caches the resources needed to save a machine's device state repeatedly.
 type devices struct {
 	mu    sync.Mutex
-	file  *qmp.StateFile // nil before the first time
-	flash *Flash         // the same, and without UEFI
-	cpuid host.CPUID     // empty before the first time
+	file  *qmp.StateFile // nil until first used
+	flash *Flash         // nil until first used, and without UEFI
+	cpuid host.CPUID     // empty until first used
 	synic host.SynIC
 }
 
-// SaveDevices returns the state of the devices. The guest must stand still.
+// SaveDevices returns the device state, including the annex and any UEFI variables. The guest must
+// be paused.
 func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	m.devices.mu.Lock()
 	defer m.devices.mu.Unlock()
@@ -53,13 +54,13 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	return flash.Join(state)
 }
 
-// closeBound is how long QEMU may take to let go of a file.
+// stateFileCloseTimeout is how long QEMU may take to close the state file.
 const closeBound = 500 * time.Millisecond
 
 func (d *devices) close() error {
-	_ = d.synic.Close() // it was only read
+	_ = d.synic.Close() // read-only
 	if d.flash != nil {
-		_ = d.flash.Close() // it was only read
+		_ = d.flash.Close() // read-only
 	}
 	if d.file == nil {
 		return nil
@@ -69,9 +70,9 @@ func (d *devices) close() error {
 	return d.file.Close(ctx)
 }
 
-// LoadDevices gives a machine that was started Incoming its state, and its screen
-// what the memory file ram has of it. It fails with ErrState if the CPU does not fit or QEMU does not take
-// that; the machine is of no use then.
+// LoadDevices loads a device state into a machine that was started with Options.Incoming, and
+// restores the video memory from the memory file ram. It fails with ErrDeviceState if the CPU is
+// incompatible or QEMU rejects the state; the machine is then unusable.
 func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) error {
 	state, a, err := m.acceptState(ctx, state)
 	if err != nil {
@@ -106,12 +107,12 @@ func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) err
 	return nil
 }
 
-// DropStaleFiles has QEMU close what an earlier agent has saved states through. The
-// guest must run.
+// DropStaleFiles makes QEMU close the state files that an earlier agent passed to it. The guest
+// must be running.
 func (m *Machine) DropStaleFiles(ctx context.Context) error {
 	_, err := qmp.RemoveStaleFDs(ctx, m.monitor)
 	return err
 }
 
-// Announce tells the network's switches that the guest is here.
+// Announce sends announcement frames so that network switches learn the guest's new location.
 func (m *Machine) Announce(ctx context.Context) error { return qmp.AnnounceSelf(ctx, m.monitor) }

@@ -9,10 +9,11 @@ import (
 	"vmctl/vm/uffd"
 )
 
-// userfaultName is what QEMU calls /dev/userfaultfd while it has the device.
+// userfaultName is the name of QEMU's descriptor for /dev/userfaultfd while QEMU holds the device.
 const userfaultName = "vmctl-userfaultfd"
 
-// trackingMode is the mode for a new QEMU; empty: there is none, and TrackDirtyPages says why.
+// trackingMode returns the dirty page tracking mode for a new QEMU, or "" if tracking is
+// unavailable. TrackDirtyPages reports the reason.
 func (p Platform) trackingMode() (mode uffd.Mode) {
 	if p.Tracking != nil {
 		mode, _ = p.Tracking()
@@ -39,7 +40,7 @@ func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uff
 		if err := monitor.ExecuteWithFile(ctx, "getfd", name, nil, device); err != nil {
 			return err
 		}
-		// The guest must never run in a QEMU that has the device.
+		// The guest must never run while QEMU holds the device.
 		defer func() { err = errors.Join(err, monitor.Execute(ctx, "closefd", name, nil)) }()
 	}
 	if err := m.guard.CreateUserfault(ctx, mode); err != nil {
@@ -48,26 +49,29 @@ func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uff
 	return nil
 }
 
-// AbandonTracking takes /dev/userfaultfd away from a QEMU whose start an earlier agent left unfinished.
+// AbandonTracking revokes /dev/userfaultfd from a QEMU whose start an earlier agent left
+// unfinished.
 func (m *Machine) AbandonTracking(ctx context.Context) error {
 	var refused *qmp.Error
 	if err := m.monitor.Execute(ctx, "closefd", map[string]any{"fdname": userfaultName}, nil); !errors.As(err, &refused) {
 		return err
 	}
-	return nil // it does not have it
+	return nil // QEMU does not hold the device
 }
 
-// DistrustTracking keeps later agents from tracking this QEMU's dirty pages.
+// DistrustTracking prevents later agents from tracking the dirty pages of this QEMU.
 func (m *Machine) DistrustTracking() error {
-	// QEMU may write to this directory, and mkdir follows no link that it may have left there.
+	// QEMU can write to this directory. Unlike creating a file, mkdir does not follow a symlink
+	// planted there.
 	if err := os.Mkdir(m.layout.Distrusted(), 0o700); !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	return nil
 }
 
-// TrackDirtyPages starts to track what QEMU writes to the guest's RAM file, which a failover has
-// renamed to ram since the launch. There is one tracker at a time.
+// TrackDirtyPages starts to track QEMU's writes to the guest's memory file. ram is the file's
+// current path, which a failover may have changed since the launch. Only one tracker may exist at a
+// time.
 func (m *Machine) TrackDirtyPages(ram string) (*uffd.Tracker, error) {
 	if m.platform.Tracking == nil {
 		return nil, errors.New("dirty page tracking is disabled")

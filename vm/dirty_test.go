@@ -14,8 +14,9 @@ import (
 	"vmctl/vm/uffd"
 )
 
-// The guard gets a userfaultfd out of a real QEMU, and the tracker names what the guest writes.
-// A QEMU that has died must not look like one that writes nothing.
+// TestTrackDirtyPages checks that the guard obtains a userfaultfd from a real QEMU and that the
+// tracker reports every page the guest writes. A dead QEMU must yield an error rather than no dirty
+// pages.
 func TestTrackDirtyPages(t *testing.T) {
 	best, err := uffd.Supported()
 	if err != nil {
@@ -73,7 +74,8 @@ func TestTrackDirtyPages(t *testing.T) {
 	}
 }
 
-// The guard unprotects the memory of a guest without a lease when the tracker's heartbeat stops.
+// TestSilentTrackerIsReleased checks that the guard removes the write protection when the tracker's
+// heartbeat stops, even for a guest without a lease.
 func TestSilentTrackerIsReleased(t *testing.T) {
 	p, r := realPlatform(t), testRequest(t, nil)
 	p.Tracking = func() (uffd.Mode, error) { return uffd.Sync, nil }

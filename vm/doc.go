@@ -1,150 +1,105 @@
-// Package vm is one guest on this host: what was asked for (Spec), where its
-// files live (Layout), the QEMU line that runs it (Cmdline) and the running
-// thing itself (Machine).
+// Package vm runs a QEMU guest on this host. It defines the guest's configuration ([Spec]), the
+// location of its files ([Layout]), its QEMU command line ([Cmdline]) and the running process with
+// its devices ([Machine]).
 //
-// It must not know about peers, checkpoints, leases or owners: it starts and
-// stops what it is told to, and says what happened in QEMU's words. Whether a
-// guest may run here is decided elsewhere and enforced by the guard. Nobody above
-// speaks to QEMU, or names a part of it.
+// The package must not know about peers, leases, owners or the checkpoint protocol. It starts and
+// stops guests on request and reports the outcome in QEMU's terms. Whether a guest may run here is
+// decided elsewhere and enforced by the guard. Higher layers neither talk to QEMU nor name its
+// devices or block nodes.
 //
 // Invariants:
-//   - A stored Spec is complete (Defaults). Cmdline reads nothing but its
-//     arguments, so the same spec gives the same virtual hardware on every
-//     host: equal device ids, PCI addresses, MAC addresses and block nodes.
-//     Only paths and disk formats differ, and no device state holds those.
-//   - Start leaves either a running guest or nothing.
+//   - A stored Spec is complete (see [Spec.Defaults]). Cmdline reads only its arguments, so a spec
+//     yields the same virtual hardware on every host: the same device IDs, PCI addresses, MAC
+//     addresses and block nodes. Only paths and disk formats differ, and the device state contains
+//     neither.
+//   - [Start] leaves either a running guest or nothing.
 //   - Two guests never share a disk image file.
 //
-// # Blocks (files blocks*.go)
+// # Block devices
 //
-// This part knows what QEMU calls the parts of a guest's disks, and has a disk of a
-// running guest move to another file.
+// Each disk has this block graph:
 //
-//	device -> top (raw) -> [activity log filter] -> low (raw) -> d (raw|qcow2) -> f (the file)
+//	device -> top (raw) -> [activity log filter] -> low (raw) -> d (raw|qcow2) -> f (file)
 //
-// The top node stays, with the mirror that it has; what is below low is exchanged. So a
-// guest is protected all the time: the disk's content does not change.
+// Disk relocation replaces the nodes below low. The top node and its mirror job stay in place and
+// the disk's content does not change, so the guest remains protected throughout. [BlockDevice]
+// knows a disk's number and paths, but nothing of guests or their directories.
 //
-// It must not know of guests or their directories: it gets a disk's number and paths.
+//   - A disk uses either its initial or its alternate node names, and both only during a
+//     relocation. The names are therefore free for the next relocation, and an agent that adopts a
+//     running QEMU can find the nodes.
+//   - After [BlockDevice.FinishCopy] both files durably hold the same content until the guest
+//     resumes.
+//   - [BlockDevice.SettleRelocation] recovers from an interruption at any point. Only the caller's
+//     persistent record selects the file, and only a paused guest is switched to another file.
 //
-// Invariants:
-//   - A disk has its first nodes below the top one, or its second ones; both only while it
-//     moves. So names are free for the next move, and an agent that finds a running QEMU
-//     finds them.
-//   - After Finish both files have the same content, durably, until the guest goes on.
-//   - Settle goes on from wherever a move was cut off. Only what the caller has on record
-//     says to which file, and only a guest that stands still gets another one.
+// # Hotplug and limits
 //
-// # Life (files life*.go)
+// [Hotplugger] changes the disks, NICs, vCPUs and memory of a running guest by reconciling the
+// devices in QEMU with the command line of a spec. The result is the same machine that a peer
+// starts from that spec, and an interrupted change can be repeated.
 //
-// This part says what a guest does and how it has ended, from QEMU's events and its guard's
-// record. It does no I/O, and knows no clock.
+// [Limits] restricts CPU and memory through a cgroup and disk I/O through QEMU's throttling. All
+// limits can change while the guest runs.
 //
-// # Feed (files feed*.go)
+// # CD-ROMs, UEFI and TPM
 //
-// This part hands events on to readers, of which none can hold up the others.
+// A guest has private copies of its ISO images. A copy is immutable and named after its source. A
+// drive is empty on a host that lacks the copy, so a missing image never prevents a start.
 //
-// # Forward (files forward*.go)
+// The UEFI flash is a single image, variable store first, and is one of the guest's disks. Both
+// hosts and every snapshot therefore have the same firmware, whichever packages are installed. The
+// UEFI variables are also saved with the device state.
 //
-// This part reads which ports of the host lead into a guest on a user network. It opens none.
+// A TPM 2.0 is provided by an swtpm process next to QEMU. The device state contains the complete
+// TPM state, so a resumed guest gets an exact copy. A booting guest needs the TPM's persistent
+// state, which swtpm writes to a file. That file is copied to a disk that is hidden from the guest.
+// QEMU performs the write, so replication, migration and snapshots cover that disk like any other.
 //
-// # Plug (files plug*.go)
+// # Display
 //
-// This part changes a machine while it runs: disks, cards, CPUs, memory, and its limits.
+// Video memory is private to QEMU: it is neither in the guest's memory file nor in the device
+// state. [VRAMMirror] copies it, from outside QEMU, into the memory file after the guest's RAM,
+// where it is replicated and stored like RAM. [InsertRAMBlock] adds it to a device state, from
+// which QEMU loads it as in a migration. If the guest is paused throughout [VRAMMirror.Refresh],
+// the copy equals the video memory. The mirror reads only from the process that answered on the
+// monitor.
 //
-// The command line of a spec says what the machine has to have, and QEMU what it has. So a changed
-// machine is the one that a peer starts from the same spec, and whatever was cut off can be done again.
+// QEMU drops keyboard and mouse input while a guest is paused, so [NewVNCConn] delays input during
+// checkpoint pauses.
 //
-// # Limits (files limits*.go)
+// # Compatibility checks
 //
-// This part bounds what a guest's QEMU takes of its host: processors and memory by a control
-// group, disks in QEMU itself. Everything may be set again while it runs.
+// An equal machine type does not prove that one QEMU can load the state of another.
+// [SaveCompatState] therefore saves a paused machine with the guest's devices, and
+// [LoadCompatState] loads that state on the other host into a QEMU that executes no guest code.
 //
-// # Cdrom (files cdrom*.go)
+//   - A check never touches a guest. It has its own memory, disks, sockets and UUID, and is not
+//     reachable over the network.
+//   - A check leaves nothing behind, whatever its result. Its QEMU dies with the agent, and its
+//     files are private and temporary.
+//   - The CPUs are compared feature by feature. QEMU ignores the CPU when it loads a state, so a
+//     guest could otherwise lose instructions.
+//   - Each half of a check ends within [CompatCheckTimeout].
 //
-// This part has a guest's CD drives, and its own copies of the CDs in them.
+// # Output buffering
 //
-// A copy never changes, and is named after what it was made of. A drive whose copy a host
-// lacks is empty there: no guest stays off for want of a CD.
+// [OutputBuffer] holds the frames that a guest sends until the peer has the checkpoint that covers
+// them, so that a failover never rolls back anything a client has seen. QEMU's filter-redirector,
+// which is added to and removed from the running guest, passes each outgoing frame to the agent
+// over one socket and reads it back over another. Incoming frames bypass the buffer.
 //
-// # Firmware (files firmware*.go)
+//   - No frame leaves by another path. If the agent dies, QEMU drops the frames and the guest's TCP
+//     retransmits them.
+//   - A frame belongs to the first checkpoint taken after it was sent. It leaves when that
+//     checkpoint or a later one is released, or after [OutputBuffer.PassThrough] has declared a
+//     rollback impossible.
+//   - Frames leave in order, and at most once.
+//   - Memory use is limited: excess frames are dropped, as by a congested switch.
 //
-// This part is a guest's UEFI: it finds the host's, makes a flash of it, and has
-// the variables in that flash travel with the state of the devices.
+// # Resource usage
 //
-// The flash is one image, variables first, and a disk of the guest. So both hosts, and every
-// snapshot, have the same firmware whatever their packages are.
-//
-// # Tpm (files tpm*.go)
-//
-// This part gives a guest a TPM 2.0: an swtpm beside its QEMU.
-//
-// All that a TPM knows is in the state of the devices, so a guest that goes on has it exactly. A
-// guest that boots needs what the TPM keeps without power. swtpm writes that to a file, and
-// from there it is copied to a disk of the guest that the guest does not see. QEMU writes that
-// disk, so replicas, moves and snapshots have it as they have the others.
-//
-// # Video (files video*.go)
-//
-// This part carries the memory of a guest's screen. QEMU keeps it to itself:
-// it is neither in the guest's memory file nor in the state of the devices.
-//
-// A Mirror copies it, from outside QEMU, to where the memory file goes on behind
-// the guest's RAM, so that it travels and is kept as RAM is; Insert puts it
-// into a device state, from where QEMU loads it as it loads memory from a
-// migration.
-//
-// It must not know what a checkpoint is, or where a guest is resumed.
-//
-// Invariants: after Refresh, with the guest standing still all the time, the
-// copy is what the screen's memory is; what QEMU reads of a process is the
-// process that answered its monitor.
-//
-// # Keyboard (files keyboard*.go)
-//
-// This part keeps what a viewer of a guest's screen types out of the pauses for checkpoints:
-// QEMU drops keys and clicks that come while a guest stands still.
-//
-// # Logfile (files logfile*.go)
-//
-// This part bounds logs that another process writes to and never opens anew.
-//
-// # Trial (files trial*.go)
-//
-// This part finds out whether one QEMU can load what another one saves: a
-// paused machine with a guest's devices is saved here, and loaded there into a
-// QEMU that never executes anything. An equal machine type proves nothing.
-//
-// It must not touch a guest: a trial has its own memory, disks, sockets and
-// UUID, on user networks without a way in, and it must not know about peers.
-//
-// Invariants:
-//   - Nothing is left of a trial, whatever comes of it: QEMU dies with the agent,
-//     its files are in one directory of its own.
-//   - The CPU is compared too, feature by feature, because no QEMU looks at it
-//     when it loads a state: a guest would find instructions gone.
-//   - A trial ends within Bound.
-//
-// # Output (files output*.go)
-//
-// This part holds back what a guest sends until it may leave: until the peer has
-// the checkpoint that contains it. What a client has heard is then never taken back.
-//
-// QEMU hands each frame that a card sends to this process, over a socket, and takes it
-// back over another one: its filter-redirector, which is put into a running guest and
-// taken out again. What comes in goes past it.
-//
-// Invariants:
-//   - Nothing leaves by another way. If this process dies QEMU drops the frames, and the
-//     guest's own TCP sends them again.
-//   - A frame belongs to the first checkpoint that is taken after it was sent. It leaves
-//     after a Release of that checkpoint or a later one, or when Open says that nothing can
-//     take it back.
-//   - Order is kept, and each frame leaves once at most.
-//   - Memory is bounded: frames beyond the bound are dropped, as a full switch does.
-//
-// # Usage (files usage*.go)
-//
-// This part reads what the kernel counts of a host, of a guest's process and of its
-// cards. Nothing is estimated: what the kernel does not say is left out.
+// [SystemStats] and [ReadGuestUsage] report the counters of the kernel and of QEMU for the host, a
+// guest's process, its disks and its NICs. Nothing is estimated: a value without a counter is
+// omitted.
 package vm

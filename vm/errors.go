@@ -6,33 +6,33 @@ import (
 	"strings"
 )
 
-// What can be wrong with a guest. Test with errors.Is.
+// Errors of guest operations. Test for them with errors.Is.
 var (
-	// ErrBadSpec: the user must change the spec.
+	// ErrBadSpec means that the user must correct the spec.
 	ErrBadSpec = errors.New("bad spec")
-	// ErrInUse: a disk, tap or name belongs to another guest.
+	// ErrInUse means that a disk, tap or name belongs to another guest.
 	ErrInUse = errors.New("in use")
-	// ErrExists: the guest's files are here already.
+	// ErrExists means that the guest's files already exist on this host.
 	ErrExists = errors.New("exists already")
-	// ErrNotFound: the guest has no files here.
+	// ErrNotFound means that the guest has no files on this host.
 	ErrNotFound = errors.New("no such guest here")
-	// ErrRunning: the guest runs, the request needs it stopped.
+	// ErrRunning means that the operation needs a stopped guest.
 	ErrRunning = errors.New("guest is running")
-	// ErrStopped: the guest does not run, the request needs it running.
+	// ErrStopped means that the operation needs a running guest.
 	ErrStopped = errors.New("guest is not running")
-	// errLaunch: QEMU did not come up; the text has QEMU's own message.
+	// errLaunch means that QEMU failed to start. The wrapping error includes QEMU's message.
 	errLaunch = errors.New("QEMU did not start")
-	// ErrNoRoom: the host lacks memory or space.
+	// ErrNoSpace means that the host lacks free memory or disk space.
 	ErrNoRoom = errors.New("not enough room")
 )
 
-// SpecError lists everything that is wrong with a spec. It is an ErrBadSpec.
+// SpecError lists all problems found in a spec. It matches ErrBadSpec.
 type SpecError struct {
-	Name     string // the guest's, if known
+	Name     string // the guest's name, if known
 	Problems []string
 }
 
-// Error puts one problem behind the name, and several on a line each.
+// Error formats a single problem on one line, and several problems on one line each.
 func (e *SpecError) Error() string {
 	head := "bad spec"
 	if e.Name != "" {
@@ -44,5 +44,5 @@ func (e *SpecError) Error() string {
 	return head + ":\n  " + strings.Join(e.Problems, "\n  ")
 }
 
-// Is makes every SpecError an ErrBadSpec.
+// Is reports whether target is ErrBadSpec.
 func (e *SpecError) Is(target error) bool { return target == ErrBadSpec }

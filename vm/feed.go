@@ -2,17 +2,20 @@ package vm
 
 import "sync"
 
-// Backlog is how many events wait for a slow reader before it misses some.
+// subscriberBacklog is the number of events buffered for a subscriber before the oldest are
+// dropped.
 const Backlog = 64
 
-// Feed hands events to any number of readers and never waits for one. The zero value is ready.
+// Broadcaster delivers events to any number of subscribers without ever blocking on one. The zero
+// value is ready to use.
 type Feed[Event any] struct {
 	mu      sync.Mutex
 	readers map[chan Event]struct{}
 	closed  bool
 }
 
-// Subscribe gives a channel that is closed after the last event, or by cancel.
+// Subscribe returns a channel of future events and a function that cancels the subscription.
+// Cancelling or Close closes the channel.
 func (f *Feed[Event]) Subscribe() (<-chan Event, func()) {
 	ch := make(chan Event, Backlog)
 	f.mu.Lock()
@@ -35,8 +38,8 @@ func (f *Feed[Event]) Subscribe() (<-chan Event, func()) {
 	}
 }
 
-// Publish reports how many readers were too slow. They lose their oldest
-// event, never the newest: the last one says how the guest ended.
+// Publish sends e to all subscribers and returns how many had a full backlog. Those lose their
+// oldest event, never the newest, because the final event reports how the guest exited.
 func (f *Feed[Event]) Publish(e Event) (slow int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -51,12 +54,12 @@ func (f *Feed[Event]) Publish(e Event) (slow int) {
 		case <-ch:
 		default:
 		}
-		ch <- e // there is room: only Publish writes, under the lock
+		ch <- e // cannot block: only Publish sends, under the lock
 	}
 	return slow
 }
 
-// Close ends it for all readers.
+// Close closes the channels of all current and future subscribers.
 func (f *Feed[Event]) Close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -11,16 +11,17 @@ import (
 	"strings"
 )
 
-// Directories are where distributions and administrators describe firmware for QEMU. A later
-// one's file takes the place of one with the same name.
+// firmwareDescriptorDirs lists the directories in which distributions and administrators put QEMU
+// firmware descriptors. A file in a later directory overrides a file of the same name in an earlier
+// one.
 var Directories = []string{"/usr/share/qemu/firmware", "/etc/qemu/firmware"}
 
-// Image is a firmware as the host has it.
+// uefiImage holds the paths of a UEFI firmware's code and variable store template on the host.
 type Image struct{ Code, Variables string }
 
 type file struct{ Filename, Format string }
 
-// description is one as QEMU's docs/interop/firmware.json has them.
+// firmwareDescriptor is a descriptor as specified by QEMU's docs/interop/firmware.json.
 type description struct {
 	Interfaces []string `json:"interface-types"`
 	Mapping    struct {
@@ -43,11 +44,12 @@ func (d description) fits(secure bool) bool {
 		slices.Contains(d.Features, "enrolled-keys") == secure && slices.Contains(d.Features, "requires-smm") == secure
 }
 
-// Find is the first firmware that the directories describe: with Secure Boot and its keys, or without.
+// findUEFI returns the first suitable firmware described in directories. If secure is set, the
+// firmware has Secure Boot with enrolled keys.
 func Find(directories []string, secure bool) (Image, error) {
 	paths := map[string]string{}
 	for _, dir := range directories {
-		entries, _ := os.ReadDir(dir) // most hosts lack one of them
+		entries, _ := os.ReadDir(dir) // most hosts lack one of the directories
 		for _, e := range entries {
 			paths[e.Name()] = filepath.Join(dir, e.Name())
 		}
@@ -65,8 +67,8 @@ func Find(directories []string, secure bool) (Image, error) {
 	return Image{}, fmt.Errorf("this host has no %s for guests: install package ovmf, or edk2-ovmf", kind)
 }
 
-// Install gives a flash that is not there, or has only zeroes, the host's firmware. One that was
-// filled from a snapshot stays.
+// installUEFI writes the host's firmware to the flash image at path if that is missing or all
+// zeroes. A flash restored from a snapshot is left unchanged.
 func Install(path string, secure bool) error {
 	has, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) || slices.ContainsFunc(has, func(b byte) bool { return b != 0 }) {

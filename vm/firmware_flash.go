@@ -13,31 +13,33 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Block is QEMU's name for the memory of the flash.
+// flashBlock is the name of the flash's RAM block in QEMU.
 const Block = "system.flash0"
 
 const (
 	page = 4096
-	// top is where the flash ends, as the guest sees it.
+	// flashEndAddress is the guest-physical address at which the flash ends.
 	top = 1 << 32
-	// mostVariables covers their store in every build of OVMF: 528 KiB in that of 4 MiB.
+	// maxVariableStore covers the variable store of every OVMF build. The 4 MiB build has 528 KiB.
 	mostVariables = 528 << 10
-	// mark ends a state that has variables: QEMU's own ends with a zero.
+	// variablesTrailer ends a device state that includes UEFI variables. QEMU's own state ends with
+	// a zero byte.
 	mark = "VARS"
 )
 
-// Flash is that of a QEMU that runs. QEMU reads the disk once, at its start, and writes all of its
-// copy back after it has loaded a state: a standby would bring old variables back.
+// uefiFlash reads the flash from the memory of a running QEMU. The variables must be saved with the
+// device state, because QEMU reads the firmware disk only at startup and writes its whole copy back
+// after loading a state. A standby would otherwise restore stale variables.
 type Flash struct {
 	process       *os.File
 	address, size int64
 }
 
-// Open finds the flash in the process that answers monitor. It fails in the moment in which the
-// guest writes to it.
+// openFlash locates the flash in the QEMU process behind monitor. It fails while the guest is
+// writing to the flash.
 func Open(ctx context.Context, monitor qmp.Executor, pid int) (_ *Flash, err error) {
 	f := &Flash{}
-	// Before QEMU is asked: if it answers then, this is its memory.
+	// Open the memory first: if QEMU answers afterwards, the PID cannot have been reused.
 	if f.process, err = os.Open(fmt.Sprintf("/proc/%d/mem", pid)); err != nil {
 		return nil, fmt.Errorf("find the guest's firmware: %w", err)
 	}
@@ -51,10 +53,10 @@ func Open(ctx context.Context, monitor qmp.Executor, pid int) (_ *Flash, err err
 	return f, nil
 }
 
-// Close lets go of the process.
+// Close closes the handle to QEMU's memory.
 func (f *Flash) Close() error { return f.process.Close() }
 
-// Content is all of it.
+// Content returns the whole flash image.
 func (f *Flash) Content() ([]byte, error) { return f.read(f.size) }
 
 func (f *Flash) read(size int64) ([]byte, error) {
@@ -65,7 +67,8 @@ func (f *Flash) read(size int64) ([]byte, error) {
 	return content, nil
 }
 
-// Join adds the variables to the state of a guest that stands still.
+// AppendVariables appends the compressed UEFI variables to a device state. The guest must be
+// paused.
 func (f *Flash) Join(state []byte) ([]byte, error) {
 	variables, err := f.read(min(f.size, mostVariables))
 	if err != nil {
@@ -75,7 +78,8 @@ func (f *Flash) Join(state []byte) ([]byte, error) {
 }
 
 func join(state, variables []byte) []byte {
-	// The header of their volume says where they end. What follows is code, which does not compress.
+	// The firmware volume header gives the length of the variable store. The code that follows does
+	// not compress.
 	const lengthAt = 0x20
 	if n := binary.LittleEndian.Uint64(variables[lengthAt:]); n > 0 && n < uint64(len(variables)) && n%page == 0 {
 		variables = variables[:n]
@@ -86,7 +90,7 @@ func join(state, variables []byte) []byte {
 
 var errVariables = errors.New("the state lacks the variables of the guest's firmware")
 
-// Split takes apart what Join gave. The variables are the beginning of the flash.
+// splitVariables reverses AppendVariables. The variables are the first bytes of the flash.
 func Split(joined []byte) (state, variables []byte, err error) {
 	rest, ok := bytes.CutSuffix(joined, []byte(mark))
 	end := len(rest) - 4

@@ -7,8 +7,9 @@ import (
 	"unicode/utf16"
 )
 
-// loaders are where systems put theirs. They rely on a variable of the machine that they were installed
-// on, and UEFI by itself starts only what is in \EFI\BOOT.
+// bootLoaderPaths lists where operating systems install their boot loaders. An installed system
+// relies on a boot variable of the machine it was installed on; without one, UEFI starts only the
+// loader in \EFI\BOOT.
 var loaders = func() []string {
 	paths := []string{`\EFI\Microsoft\Boot\bootmgfw.efi`, `\EFI\systemd\systemd-bootx64.efi`}
 	for _, system := range []string{"debian", "ubuntu", "proxmox", "redhat", "rocky", "almalinux", "centos", "fedora", "opensuse", "sles", "grub"} {
@@ -17,20 +18,22 @@ var loaders = func() []string {
 	return paths
 }()
 
-// Of OVMF's store of variables.
+// Layout of OVMF's variable store.
 const (
-	atStore     = 48 // where the volume's header says its length
+	atStore     = 48 // offset of the volume header's length field
 	storeHeader = 28
-	// signedStore is the kind of store whose variables have the header below.
+	// authenticatedStoreGUID identifies a store whose variables have the header that encodeVariable
+	// writes.
 	signedStore = "\x78\x2c\xf3\xaa\x7b\x94\x9a\x43\xa1\x80\x2e\x14\x4e\xc3\x77\x92"
 	globalOwner = "\x61\xdf\xe4\x8b\xca\x93\xd2\x11\xaa\x0d\x00\xe0\x98\x03\x2b\x8c"
-	firstEntry  = 0x80 // the firmware numbers its own from 0
+	firstEntry  = 0x80 // the firmware numbers its own entries from 0
 )
 
 var firmwareLittle = binary.LittleEndian
 
-// withLoaders gives an empty store a boot entry for each of them, which the firmware tries on all disks
-// when these do not boot by themselves. Any other store stays as it is.
+// addBootEntries adds a boot entry for each of bootLoaderPaths to an empty variable store. The
+// firmware tries these entries on all disks if no disk boots by itself. Any other store is returned
+// unchanged.
 func withLoaders(variables []byte) []byte {
 	if len(variables) < atStore+2 {
 		return variables
@@ -49,7 +52,7 @@ func withLoaders(variables []byte) []byte {
 	return variables
 }
 
-// entry is an EFI_LOAD_OPTION whose device path is a file alone.
+// encodeLoadOption returns an EFI_LOAD_OPTION whose device path consists only of a file path.
 func entry(path string) []byte {
 	const active = 1
 	name := wide(path)
@@ -57,9 +60,9 @@ func entry(path string) []byte {
 	return slices.Concat(firmwareLittle.AppendUint16(firmwareLittle.AppendUint32(nil, active), uint16(len(file))), name, file)
 }
 
-// variable is one that is kept, and seen before and after the boot.
+// encodeVariable returns a non-volatile global variable with boot service and runtime access.
 func variable(name string, data []byte) []byte {
-	header := append([]byte{0xaa, 0x55, 0x3f, 0, 7, 0, 0, 0}, make([]byte, 8+16+4)...) // nobody has signed it
+	header := append([]byte{0xaa, 0x55, 0x3f, 0, 7, 0, 0, 0}, make([]byte, 8+16+4)...) // empty authentication fields
 	header = firmwareLittle.AppendUint32(firmwareLittle.AppendUint32(header, uint32(len(wide(name)))), uint32(len(data)))
 	whole := slices.Concat(header, []byte(globalOwner), wide(name), data)
 	for len(whole)%4 != 0 {

@@ -8,15 +8,15 @@ import (
 	"strings"
 )
 
-// Port is a port of the host that leads into a guest.
+// PortForward forwards a host port to a guest with user networking.
 type Port struct {
 	Protocol string         // tcp or udp
-	Host     netip.AddrPort // where the host listens, IPv4
+	Host     netip.AddrPort // IPv4 listen address on the host
 	Guest    uint16         // port in the guest
 }
 
-// Parse reads "tcp:127.0.0.1:8080:80": protocol, address and port of
-// the host, port of the guest.
+// ParsePortForward parses "tcp:127.0.0.1:8080:80": protocol, host address, host port and guest
+// port.
 func Parse(text string) (Port, error) {
 	bad := func(why string) (Port, error) {
 		return Port{}, fmt.Errorf("forward %q: %s; write tcp:127.0.0.1:8080:80", text, why)
@@ -40,7 +40,7 @@ func Parse(text string) (Port, error) {
 	return Port{parts[0], netip.AddrPortFrom(address, uint16(host)), uint16(guest)}, nil
 }
 
-// Check says whether a port of the host that is to lead into the guest is free.
+// checkForwardPortFree parses a port forward and fails if its host port cannot be bound.
 func Check(text string) error {
 	f, err := Parse(text)
 	if err != nil {

@@ -8,14 +8,13 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Growth is what a user wants a disk to be, in absolute numbers or beside what it
-// has.
+// DiskResize is a requested disk size, either absolute or relative to the current size.
 type Growth struct {
 	Size     Size
 	Relative bool
 }
 
-// ParseGrowth reads "20G", or "+5G" for so much more.
+// ParseDiskResize parses an absolute size such as "20G" or an increment such as "+5G".
 func ParseGrowth(text string) (Growth, error) {
 	rest, relative := strings.CutPrefix(strings.TrimSpace(text), "+")
 	size, err := ParseSize(rest)
@@ -25,7 +24,8 @@ func ParseGrowth(text string) (Growth, error) {
 	return Growth{size, relative}, nil
 }
 
-// Of is the size of a disk that has now bytes, in bytes. It may be below that.
+// TargetSize returns the new size in bytes of a disk whose size is current. The result may be
+// smaller than current.
 func (g Growth) Of(now int64) (int64, error) {
 	size := g.Size
 	if g.Relative {
@@ -37,8 +37,8 @@ func (g Growth) Of(now int64) (int64, error) {
 	return int64(size), nil
 }
 
-// Resized is the spec with another size of a disk. A disk that is an existing file
-// has none in the spec.
+// WithDiskSize returns a copy of the spec with a new size for the given disk. An existing file
+// (Disk.Path) has no size in the spec, so its entry is unchanged.
 func (s Spec) Resized(disk int, size int64) Spec {
 	s.Disks = append([]Disk(nil), s.Disks...)
 	if d := &s.Disks[disk]; d.Path == "" {
@@ -47,21 +47,21 @@ func (s Spec) Resized(disk int, size int64) Spec {
 	return s
 }
 
-// MayGrow says whether the file system takes a disk of that size: disk.ErrTooLarge if
-// not. To be asked before anything is changed for it.
+// CheckDiskSize returns disk.ErrTooLarge if the file system cannot hold the file at the given size.
+// Call it before changing anything for a resize.
 func MayGrow(file DiskFile, size int64) error {
 	if file.Format != FormatRaw {
-		return nil // the file is as large as what was written
+		return nil // a qcow2 file grows only with its data
 	}
 	return disk.Takes(file.Path, size)
 }
 
-// GrowStopped makes a disk of a guest that does not run larger, durably.
+// GrowStoppedDisk durably enlarges a disk of a stopped guest.
 func GrowStopped(ctx context.Context, h Host, d Disk, file DiskFile, size int64) error {
 	return disk.Tool{Path: h.QEMUImg}.Grow(ctx, file.Path, file.Format, size, d.Preallocate)
 }
 
-// DiskSizes are the sizes of the disks as the guest sees them, in the spec's order.
+// DiskSizes returns the virtual size of each disk, in spec order.
 func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 	_, sizes, err := Of(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
@@ -75,18 +75,18 @@ func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 	return sizes, nil
 }
 
-// GrowDisk makes a disk of the running guest larger, durably; file is where it is.
-// QEMU refuses that for a disk with a mirror.
+// GrowDisk durably enlarges the i-th disk of the running guest, which is stored in file. QEMU
+// refuses to resize a disk that has a mirror job.
 func (m *Machine) GrowDisk(ctx context.Context, i int, file DiskFile, size int64) error {
 	nodes, now, err := Of(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
 		return err
 	}
-	if now[i] > size { // QEMU would do it
+	if now[i] > size { // QEMU would shrink the disk
 		return disk.ErrShrink
 	}
 	d := m.Spec().Disks[i]
-	if d.Preallocate && file.Format == FormatRaw { // QEMU makes the image larger and no more
+	if d.Preallocate && file.Format == FormatRaw { // block_resize does not allocate space
 		if err := disk.Reserve(file.Path, now[i], size); err != nil {
 			return err
 		}

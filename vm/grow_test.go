@@ -6,12 +6,12 @@ func TestParseGrowth(t *testing.T) {
 	for _, test := range []struct {
 		text string
 		now  Size
-		want Size // 0: refused
+		want Size // 0 if rejected
 	}{
 		{"2G", GiB, 2 * GiB},
 		{"+1G", GiB, 2 * GiB},
 		{" +512 ", MiB, MiB + 512},
-		{"1G", 2 * GiB, GiB}, // whoever asks says that it only grows
+		{"1G", 2 * GiB, GiB}, // rejecting a shrink is up to the caller
 		{"+0", GiB, GiB},
 		{"-1G", GiB, 0},
 		{"+-1G", GiB, 0},

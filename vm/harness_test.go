@@ -15,7 +15,7 @@ import (
 	"vmctl/vm/network"
 )
 
-// TestMain lets the test binary play the guard of the guests it starts.
+// TestMain lets the test binary act as the guard of the guests that it starts.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == "guard" {
 		if err := guard.Main(context.Background(), os.Args[2], slog.New(slog.NewTextHandler(os.Stderr, nil))); err != nil {
@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// realPlatform uses the real guard.
+// realPlatform returns a Platform with the real guard and a fake network.
 func realPlatform(t *testing.T) Platform {
 	t.Helper()
 	exe, err := os.Executable()
@@ -48,7 +48,7 @@ func realPlatform(t *testing.T) Platform {
 	return p
 }
 
-// processGuard stands in for the guard: it is QEMU's parent and nothing more.
+// processGuard is a minimal Guard that only runs QEMU as a child process.
 type processGuard struct {
 	Guard
 	cmd    *exec.Cmd
@@ -111,13 +111,13 @@ func (g *processGuard) Exit() (guard.ExitRecord, bool) {
 	return g.record, g.ended
 }
 
-// fakeNetwork remembers which taps there are.
+// fakeNetwork is a Network that only records taps and link states.
 type fakeNetwork struct {
 	mu     sync.Mutex
 	taps   map[string]string
-	links  map[string]network.Link // that were set
-	fail   string                  // the tap that cannot be attached
-	bridge error                   // what is wrong with bridges
+	links  map[string]network.Link // the last state passed to SetLink
+	fail   string                  // the tap for which Attach fails
+	bridge error                   // the result of CheckBridge
 }
 
 func (n *fakeNetwork) Attach(tap, bridge, _ string, _ int) error {
@@ -164,11 +164,11 @@ func newFakeNetwork() *fakeNetwork {
 	return &fakeNetwork{taps: map[string]string{}, links: map[string]network.Link{}}
 }
 
-// testPlatform has no guard beside QEMU's parent.
+// testPlatform returns a Platform with a processGuard and a fake network.
 func testPlatform() (Platform, *fakeNetwork) {
 	n := newFakeNetwork()
 	p := NewPlatform("", nil, slog.New(slog.DiscardHandler))
-	p.Tracking = nil // this stand-in for a guard injects nothing
+	p.Tracking = nil // processGuard cannot create a userfaultfd
 	p.Launch, p.Network = launchProcess, n
 	return p, n
 }

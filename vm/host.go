@@ -12,26 +12,26 @@ import (
 	"vmctl/vm/host"
 )
 
-// Host is what this host offers to guests.
+// Host describes the resources and programs that this host provides to guests.
 type Host struct {
-	// Accel is the accelerator proved to work here: kvm or tcg. Empty is tcg.
+	// Accel is the accelerator that is known to work here: kvm or tcg. Empty means tcg.
 	Accel string
-	// CPUs and Memory bound what one guest may ask for; zero is unknown.
+	// CPUs and Memory limit the size of a single guest. Zero means unknown.
 	CPUs   int
 	Memory Size
-	// PhysBits is the CPU's physical address width; zero is unknown.
+	// PhysBits is the CPU's physical address width. Zero means unknown.
 	PhysBits int
-	// Offers says what this QEMU has; nil: nothing is known of it. Peer is what that of
-	// the other host has, for a guest that is to be protected there.
+	// Capabilities queries what the local QEMU supports; nil means unknown. Peer holds the
+	// capabilities of the peer's QEMU, which matter for protected guests.
 	Offers *host.Asker
 	Peer   host.QEMU
-	// Paired is set if there is another host, even if nothing is known of it.
+	// Paired is set if the host has a peer, even if the peer's capabilities are unknown.
 	Paired bool
 
 	QEMU     string // path of qemu-system-x86_64
 	QEMUImg  string // path of qemu-img
 	Firmware string // path of SeaBIOS, 256 KiB
-	// ScreenROM is the path of the VGA's ROM; empty: none was found.
+	// VGAROM is the path of the VGA's option ROM, or "" if none was found.
 	ScreenROM string
 }
 
@@ -50,7 +50,7 @@ var screenROMs = []string{
 	"/usr/share/qemu-kvm/vgabios-stdvga.bin",
 }
 
-// firstFile is the first path with a file, "" if there is none.
+// firstFile returns the first of paths that is a regular file, or "" if there is none.
 func firstFile(paths []string) string {
 	for _, path := range paths {
 		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
@@ -60,9 +60,9 @@ func firstFile(paths []string) string {
 	return ""
 }
 
-// FindHost looks up this host's QEMU, firmware, CPUs and memory. It does not
-// decide the accelerator: accel is what the caller found to work. The error
-// names everything that is missing; the Host is filled as far as possible.
+// FindHost locates QEMU and the firmware and reads the host's CPU count and memory size. accel is
+// the accelerator that the caller has found to work. The error lists everything that is missing;
+// the Host is still filled in as far as possible.
 func FindHost(accel string) (Host, error) {
 	h := Host{Accel: accel, CPUs: runtime.NumCPU(), PhysBits: host.HostPhysBits()}
 	var missing []error

@@ -6,15 +6,17 @@ import (
 	"time"
 )
 
-// writeBound is how long a QEMU that does not read may keep a checkpoint waiting.
+// vncWriteTimeout limits how long a write to an unresponsive QEMU can delay a checkpoint.
 const writeBound = 250 * time.Millisecond
 
-// KeyboardMachine runs a function while nobody pauses the guest.
+// ExclusiveRunner runs a function while no other operation can pause the guest. Machine implements
+// it.
 type KeyboardMachine interface {
 	Exclusive(ctx context.Context, do func(context.Context) error) error
 }
 
-// Between is a connection to a machine's VNC socket whose writes wait for a pause to end, or for ctx.
+// NewVNCConn wraps a connection to a guest's VNC socket so that each write waits for the current
+// checkpoint pause, or ctx, to end. QEMU drops input that arrives while the guest is paused.
 func Between(ctx context.Context, m KeyboardMachine, vnc net.Conn) net.Conn {
 	return line{Conn: vnc, exclusive: func(do func(context.Context) error) error { return m.Exclusive(ctx, do) }}
 }

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 )
 
-// keyboardMachine is paused while it holds a token.
+// fakeExclusive is an ExclusiveRunner that counts as paused while the channel holds a token.
 type keyboardMachine chan struct{}
 
 func (m keyboardMachine) Exclusive(ctx context.Context, do func(context.Context) error) error {

@@ -8,12 +8,13 @@ import (
 	"strings"
 )
 
-// ErrLacks: this host lacks something that the guest needs and that is not the guest's
-// own: a bridge, a tap, a free port, the place of a disk, KVM. It may come at any time, so
-// it says nothing against the guest, its disks or its checkpoint.
+// ErrMissingPrerequisite means that the host lacks something that the guest needs, such as a
+// bridge, a tap, a free port, a disk's file system or KVM. It may become available at any time, so
+// the error implies nothing about the guest, its disks or its checkpoint.
 var ErrLacks = errors.New("this host lacks what the guest needs")
 
-// Lacks says what that is; nil: nothing. The guest must not run here.
+// CheckPrerequisites returns an ErrMissingPrerequisite that lists everything the host lacks for the
+// guest, or nil. The guest must not be running on this host.
 func (p Platform) Lacks(s Spec) error {
 	var lacks []error
 	if s.Accel == AccelKVM && p.KVM != "" {
@@ -47,8 +48,8 @@ func (p Platform) Lacks(s Spec) error {
 	return fmt.Errorf("%w: %w", ErrLacks, errors.Join(lacks...))
 }
 
-// checkKVM says whether KVM is there. The host may load its modules after this agent has
-// started.
+// checkKVM fails if the KVM device cannot be opened. The host may load the KVM modules after the
+// agent has started.
 func checkKVM(device string) error {
 	file, err := os.OpenFile(device, os.O_RDWR, 0)
 	if err == nil {
@@ -60,12 +61,12 @@ func checkKVM(device string) error {
 	return nil
 }
 
-// KVMRefuses says whether QEMU did not start because KVM would not run a guest at that
-// moment, as while another hypervisor has the processor. output is what QEMU wrote.
+// isKVMInitFailure reports whether QEMU's output shows that KVM could not be initialized, for
+// example because another hypervisor is using the CPU.
 func KVMRefuses(output string) bool { return strings.Contains(output, "failed to initialize kvm") }
 
-// diskError tells a disk outside of the guest's directory, whose file system may come
-// later, from one that is lost.
+// diskError wraps an error from accessing a disk. A missing disk outside the guest's directory is
+// an ErrMissingPrerequisite rather than a lost disk, because its file system may be mounted later.
 func diskError(r Request, path string, err error) error {
 	if errors.Is(err, os.ErrNotExist) && filepath.Dir(path) != r.Layout.Disks() {
 		return fmt.Errorf("%w: disk: %w", ErrLacks, err)

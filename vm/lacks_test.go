@@ -9,8 +9,7 @@ import (
 	"testing"
 )
 
-// TestLacks: what the guest needs of this host is looked for before anything is done
-// for it, and all of it is named at once.
+// TestCheckPrerequisites checks that all missing prerequisites are reported in one error.
 func TestLacks(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -32,7 +31,7 @@ func TestLacks(t *testing.T) {
 	}
 }
 
-// TestLacksKVM: KVM may come late, and only guests that were made for it need it.
+// TestKVMPrerequisite checks that KVM may become available later, and that only KVM guests need it.
 func TestLacksKVM(t *testing.T) {
 	platform := Platform{KVM: filepath.Join(t.TempDir(), "kvm")}
 	if err := platform.Lacks(Spec{Accel: AccelKVM}); !errors.Is(err, ErrLacks) || !errors.Is(err, os.ErrNotExist) {

@@ -6,24 +6,24 @@ import (
 	"path/filepath"
 )
 
-// Layout is where a guest's files are on this host.
+// Layout holds the paths of a guest's files on this host.
 //
-//	State    <state-dir>/guests/<uuid>      survives a reboot of the host
-//	Runtime  <runtime-dir>/g/<8 of uuid>    sockets; short, for a socket's path is
-//	RAMFile  <ram-dir>/<uuid>.ram           on tmpfs
+//	State    <state-dir>/guests/<uuid>    survives a host reboot
+//	Runtime  <runtime-dir>/g/<uuid[:8]>   sockets, whose paths must be short
+//	RAMFile  <ram-dir>/<uuid>.ram         on tmpfs
 type Layout struct {
 	State   string
 	Runtime string
 	RAMFile string
-	// Moved are the disks, by name, that are not where they were made. They belong to the
-	// guest as those in its directory do.
+	// Relocated maps the names of relocated disks to their files. The guest owns these files like
+	// those in its state directory.
 	Moved map[string]DiskFile
 }
 
-// maxSocket is the longest path of a unix socket, with its closing zero.
+// maxSocketPath is the maximum length of a unix socket path, including the terminating NUL.
 const maxSocket = 104
 
-// NewLayout places the guest with this UUID.
+// NewLayout returns the layout of the guest with the given UUID.
 func NewLayout(stateDir, runtimeDir, ramDir, uuid string) Layout {
 	return Layout{
 		State:   filepath.Join(stateDir, "guests", uuid),
@@ -32,7 +32,7 @@ func NewLayout(stateDir, runtimeDir, ramDir, uuid string) Layout {
 	}
 }
 
-// Check refuses directories too deep for unix sockets.
+// Check fails if the runtime directory's path is too long for unix sockets.
 func (l Layout) Check() error {
 	for _, path := range []string{l.AgentQMP(), l.GuardQMP(), l.Serial(), l.GuestAgent(), l.Guard(), l.VNC(), l.Backing(), l.Sentinel()} {
 		if len(path) >= maxSocket {
@@ -43,85 +43,90 @@ func (l Layout) Check() error {
 	return nil
 }
 
-// RAM is the guest's memory as a file.
+// RAM returns the path of the guest's memory file.
 func (l Layout) RAM() string { return l.RAMFile }
 
-// AgentQMP is the QMP socket of the agent. QEMU serves one client per socket.
+// AgentQMP returns the path of the agent's QMP socket. QEMU serves one client per socket.
 func (l Layout) AgentQMP() string { return filepath.Join(l.Runtime, "qmp.sock") }
 
-// GuardQMP is the QMP socket of the guard.
+// GuardQMP returns the path of the guard's QMP socket.
 func (l Layout) GuardQMP() string { return filepath.Join(l.Runtime, "gqmp.sock") }
 
-// Serial is the socket of the guest's serial console.
+// Serial returns the path of the serial console socket.
 func (l Layout) Serial() string { return filepath.Join(l.Runtime, "serial.sock") }
 
-// GuestAgent is the socket that leads to the agent inside the guest.
+// GuestAgent returns the path of the QEMU guest agent socket.
 func (l Layout) GuestAgent() string { return filepath.Join(l.Runtime, "qga.sock") }
 
-// VNC is the socket of the guest's screen, if it has one.
+// VNC returns the path of the VNC socket, which exists only for a guest with a display.
 func (l Layout) VNC() string { return filepath.Join(l.Runtime, "vnc.sock") }
 
-// Guard is the socket of the guard.
+// Guard returns the path of the guard's control socket.
 func (l Layout) Guard() string { return filepath.Join(l.Runtime, "guard.sock") }
 
-// Sentinel is the socket at which the guard watches the server of the activity log.
+// Sentinel returns the path of the socket through which the guard watches the activity log's
+// server.
 func (l Layout) Sentinel() string { return filepath.Join(l.Runtime, "watch.sock") }
 
-// ActivityLog is the file that the guard removes when nobody serves it.
+// ActivityLog returns the path of the activity log. The guard removes the file when no agent serves
+// it.
 func (l Layout) ActivityLog() string { return filepath.Join(l.State, "activity.log") }
 
-// Seed is the disk from which cloud-init sets the guest up, if it has one.
+// Seed returns the path of the cloud-init seed disk.
 func (l Layout) Seed() string { return filepath.Join(l.Runtime, "seed.iso") }
 
-// TPMSocket leads to the guest's TPM, if it has one.
+// TPMSocket returns the path of swtpm's control socket.
 func (l Layout) TPMSocket() string { return filepath.Join(l.Runtime, "tpm.sock") }
 
-// TPM is where that has its files.
+// TPM returns swtpm's state directory.
 func (l Layout) TPM() Dir { return Dir(filepath.Join(l.State, "tpm")) }
 
-// Backing is where disks whose content is still elsewhere read what they lack.
+// Backing returns the path of the NBD socket that serves the disks' backing images during an
+// instant restore.
 func (l Layout) Backing() string { return filepath.Join(l.Runtime, "base.sock") }
 
-// Output are the sockets through which QEMU gives what card i sends, and takes it back.
+// OutputSockets returns the paths of the output buffering sockets of NIC number i. QEMU writes
+// outgoing frames to out and reads released frames from in.
 func (l Layout) Output(i int) (out, in string) {
 	return filepath.Join(l.Runtime, fmt.Sprintf("out%d.sock", i)), filepath.Join(l.Runtime, fmt.Sprintf("in%d.sock", i))
 }
 
-// Distrusted exists once the audit has caught the dirty page tracker of the running QEMU in a miss.
+// DistrustMarker returns the path of a marker that exists once an audit has found that the dirty
+// page tracker of the running QEMU missed a page.
 func (l Layout) Distrusted() string { return filepath.Join(l.Runtime, "distrusted") }
 
-// GuardConfig is what the guard is told at launch.
+// GuardConfig returns the path of the guard's launch configuration.
 func (l Layout) GuardConfig() string { return filepath.Join(l.Runtime, "guard.json") }
 
-// Exit is where the guard records how QEMU ended.
+// Exit returns the path of the file in which the guard records how QEMU exited.
 func (l Layout) Exit() string { return filepath.Join(l.State, "exit.json") }
 
-// SerialLog has everything the guest wrote to its serial console.
+// SerialLog returns the path of the serial console log.
 func (l Layout) SerialLog() string { return filepath.Join(l.State, "serial.log") }
 
-// QEMULog has what QEMU wrote to standard error.
+// QEMULog returns the path of the log of QEMU's standard error.
 func (l Layout) QEMULog() string { return filepath.Join(l.State, "qemu.log") }
 
-// Boot is the directory of the copies of kernel, initrd and CDs.
+// Boot returns the directory that holds the copies of the kernel, initrd and ISO images.
 func (l Layout) Boot() string { return filepath.Join(l.State, "boot") }
 
-// Kernel is the guest's own copy of its kernel.
+// Kernel returns the path of the guest's private copy of its kernel.
 func (l Layout) Kernel() string { return filepath.Join(l.Boot(), "kernel") }
 
-// Initrd is the guest's own copy of its initrd.
+// Initrd returns the path of the guest's private copy of its initrd.
 func (l Layout) Initrd() string { return filepath.Join(l.Boot(), "initrd") }
 
-// Disks is the directory of the disks made for the guest.
+// Disks returns the directory of the disks that were created for the guest.
 func (l Layout) Disks() string { return filepath.Join(l.State, "disks") }
 
-// DiskFile is one disk as a file of this host.
+// DiskFile is the image file of a disk on this host.
 type DiskFile struct {
 	Path   string
 	Format string
 }
 
-// Disk is where d is on this host. If it was not moved, a replica is raw and in the
-// guest's own directory, whatever the disk was on the node it came from.
+// Disk returns the image file of d on this host. Unless relocated, a replica is a raw file in the
+// guest's state directory, whatever the disk's path and format on the primary.
 func (l Layout) Disk(d Disk, replica bool) DiskFile {
 	if file, ok := l.Moved[d.Name]; ok {
 		return file
@@ -135,11 +140,11 @@ func (l Layout) Disk(d Disk, replica bool) DiskFile {
 	return DiskFile{filepath.Join(l.Disks(), d.Name+"."+d.Format), d.Format}
 }
 
-// NewDiskPath is a path in a directory that no file has yet, for a disk of that name.
+// NewDiskPath returns an unused path in dir for a disk with the given name and format.
 func NewDiskPath(dir, name, format string) string {
 	path := filepath.Join(dir, name+"."+format)
 	for n := 2; ; n++ {
-		if _, err := os.Lstat(path); err != nil { // if it cannot be looked at, whoever makes it says why
+		if _, err := os.Lstat(path); err != nil { // creating the file will report any other error
 			return path
 		}
 		path = filepath.Join(dir, fmt.Sprintf("%s-%d.%s", name, n, format))

@@ -9,35 +9,35 @@ import (
 	"vmctl/vm/guard"
 )
 
-// ExitReason says why a guest ended.
+// ExitReason classifies why a guest stopped running.
 type ExitReason string
 
 // Values of ExitReason.
 const (
-	ExitShutdown ExitReason = "guest-shutdown" // the guest switched itself off
-	ExitStopped  ExitReason = "stopped"        // somebody here told it to end
-	ExitSignaled ExitReason = "ended-outside"  // a signal ended it that nobody here sent
-	ExitPanicked ExitReason = "guest-panicked" // the guest's kernel gave up
-	ExitSilent   ExitReason = "guest-silent"   // it did nothing any more
+	ExitShutdown ExitReason = "guest-shutdown" // the guest powered itself off
+	ExitStopped  ExitReason = "stopped"        // a stop was requested on this host
+	ExitSignaled ExitReason = "ended-outside"  // terminated by a signal that vmctl did not send
+	ExitPanicked ExitReason = "guest-panicked" // the guest's kernel panicked
+	ExitSilent   ExitReason = "guest-silent"   // the guest showed no sign of life
 	ExitCrashed  ExitReason = "crashed"        // QEMU failed or was killed
-	ExitRevoked  ExitReason = "revoked"        // the guard ended it: no lease
-	ExitIsolated ExitReason = "isolated"       // the guard ended it at the end of its lease, as its spec says
-	ExitFailed   ExitReason = "launch-failed"  // it never came up
-	ExitLost     ExitReason = "lost"           // no record: guard killed, or host reset
+	ExitRevoked  ExitReason = "revoked"        // killed by the guard: no lease
+	ExitIsolated ExitReason = "isolated"       // killed by the guard at lease expiry, per Spec.Isolation
+	ExitFailed   ExitReason = "launch-failed"  // QEMU did not start
+	ExitLost     ExitReason = "lost"           // no exit record: guard killed, or host reset
 )
 
-// Crashed says whether the guest has failed, or its QEMU.
+// IsCrash reports whether the guest or its QEMU failed while running.
 func (r ExitReason) Crashed() bool {
 	return r == ExitCrashed || r == ExitPanicked || r == ExitSilent
 }
 
-// Exit is how a guest ended.
+// Exit describes how a guest's QEMU exited.
 type Exit struct {
 	Reason ExitReason
-	Code   int       // QEMU's exit status, -1 if a signal ended it
-	Signal int       // 0 if QEMU exited
+	Code   int       // QEMU's exit status, or -1 after a signal
+	Signal int       // 0 unless a signal killed QEMU
 	Time   time.Time // zero if unknown
-	Output string    // the last lines QEMU wrote
+	Output string    // the last lines of QEMU's output
 	// DiskError is set if a disk or a block job has reported an I/O error.
 	DiskError bool
 }
@@ -45,7 +45,7 @@ type Exit struct {
 // Flushed reports whether QEMU completed, mirrored and flushed every write before it exited.
 func (e Exit) Flushed() bool { return e.Code == 0 && e.Signal == 0 && !e.DiskError }
 
-// String is one line for people.
+// String returns a human-readable summary.
 func (e Exit) String() string {
 	text := string(e.Reason)
 	switch {
@@ -60,16 +60,16 @@ func (e Exit) String() string {
 	return text
 }
 
-// Ending is what was seen of a guest's end before it was gone.
+// ExitEvidence is what the agent observed before QEMU exited.
 type Ending struct {
-	Requested bool       // through this process
-	Failed    ExitReason // for which this process has given it up
-	Cause     string     // of QEMU's SHUTDOWN event
+	Requested bool       // this agent requested the stop
+	Failed    ExitReason // the reason passed to Machine.KillAsFailed
+	Cause     string     // the reason in QEMU's SHUTDOWN event
 	Panicked  bool
 	DiskError bool
 }
 
-// Exit puts what was seen together with what the guard recorded.
+// Exit combines the evidence with the guard's exit record, which is nil if there is none.
 func (e Ending) Exit(record *guard.ExitRecord) Exit {
 	if record == nil {
 		exit := Exit{Reason: ExitLost, Code: -1}
@@ -102,7 +102,7 @@ func (e Ending) Exit(record *guard.ExitRecord) Exit {
 	return exit
 }
 
-// ExitOf is how the machine of a guard ended.
+// ExitFromGuard is Exit with the record that the given guard reports.
 func (e Ending) ExitOf(warden interface {
 	Exit() (guard.ExitRecord, bool)
 }) Exit {
@@ -112,10 +112,12 @@ func (e Ending) ExitOf(warden interface {
 	return e.Exit(nil)
 }
 
-// harmless matches QEMU's warnings about firmware files and about the activity log's filter.
+// harmlessWarnings matches QEMU's warnings about fw_cfg file names and about the activity log
+// filter.
 var harmless = regexp.MustCompile(`(?m)^.*warning: (externally provided fw_cfg item names|The target block device doesn't provide information about the block size).*\n?`)
 
-// messageOf is QEMU's own last words, without its name on every line.
+// exitMessage returns the guard's message and QEMU's last output, without harmless warnings or the
+// program name prefix.
 func messageOf(record *guard.ExitRecord) string {
 	text := record.Message
 	if output := strings.TrimSpace(harmless.ReplaceAllString(record.Output, "")); output != "" {

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// RunState is QEMU's word for what a guest does, plus "stopped" for a guest
-// without a QEMU. Words that later versions of QEMU add are passed on.
+// RunState is a QEMU run state, or "stopped" for a guest without a QEMU process. States added by
+// later QEMU versions are passed through.
 type RunState string
 
-// The run states this program acts on.
+// The run states that vmctl acts on.
 const (
 	StateStopped   RunState = "stopped"
 	StateRunning   RunState = "running"
@@ -20,41 +20,42 @@ const (
 	StatePanicked  RunState = "guest-panicked"
 )
 
-// EventKind tells events apart.
+// EventKind is the type of an Event.
 type EventKind string
 
 // Values of EventKind.
 const (
-	// EventRunState: the state changed and stayed so for Settle. The short
-	// pauses of checkpoints are not reported.
+	// EventRunState reports a new run state. A state other than running must last for
+	// runStateDebounce, so the short pauses of checkpoints are not reported.
 	EventRunState EventKind = "run-state"
-	// EventShutdown: the guest is switching itself off; EventExited follows.
+	// EventShutdown reports that the guest is powering off. EventExited follows.
 	EventShutdown EventKind = "guest-shutdown"
-	// EventReset: the guest reboots.
+	// EventReset reports that the guest is rebooting.
 	EventReset EventKind = "reset"
-	// EventPanicked: the guest's kernel gave up. It stays, stopped.
+	// EventPanicked reports a guest kernel panic. QEMU keeps the guest paused.
 	EventPanicked EventKind = "guest-panicked"
-	// EventUnplugged: the guest has let go of a device.
+	// EventUnplugged reports that the guest has released a device.
 	EventUnplugged EventKind = "unplugged"
-	// EventExited: QEMU is gone. The last event.
+	// EventExited reports that QEMU has exited. It is always the last event.
 	EventExited EventKind = "exited"
-	// EventMonitorLost: QEMU runs on but cannot be spoken to. Close and adopt.
+	// EventMonitorLost reports that QEMU is running but the monitor connection is lost. The caller
+	// should close the Machine and adopt the guest again.
 	EventMonitorLost EventKind = "monitor-lost"
 )
 
-// Event is something that happened to a guest.
+// Event is a change in the lifecycle of a guest.
 type Event struct {
 	Kind  EventKind
 	Time  time.Time
-	State RunState // after the event
-	Exit  Exit     // of EventExited
+	State RunState // the state after the event
+	Exit  Exit     // set for EventExited
 }
 
-// Settle is how long a change of state must last to be reported.
+// runStateDebounce is how long a guest must remain stopped before the change is reported.
 const Settle = 500 * time.Millisecond
 
-// Tracker turns QEMU's events into a state and into events of the guest. It is
-// owned by one goroutine and knows no clock.
+// runStateTracker derives the run state and guest events from QMP events. It does no I/O, reads no
+// clock and is not safe for concurrent use.
 type Tracker struct {
 	State    RunState
 	Reported RunState
@@ -62,14 +63,15 @@ type Tracker struct {
 	IOError  bool
 }
 
-// Apply takes one event of QEMU. kind is empty if nothing is to be told at once.
+// Apply processes one QMP event. It returns the kind of event to publish immediately, or "" if
+// there is none.
 func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 	var detail struct {
 		Guest  bool   `json:"guest"`
 		Reason string `json:"reason"`
 		Action string `json:"action"`
 	}
-	_ = json.Unmarshal(data, &detail) // absent in many events, all fields are optional
+	_ = json.Unmarshal(data, &detail) // many events have no data; all fields are optional
 	switch name {
 	case "STOP":
 		switch {
@@ -93,7 +95,7 @@ func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 		t.Ending.DiskError = true
 	case "GUEST_PANICKED":
 		if detail.Action == "run" {
-			return "" // crash kernel takes over
+			return "" // a crash kernel takes over
 		}
 		t.Ending.Panicked, t.State, t.Reported = true, StatePanicked, StatePanicked
 		return EventPanicked
@@ -103,7 +105,7 @@ func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 			return EventReset
 		}
 	case "SHUTDOWN":
-		if t.State == StateShutdown { // the agent ends a QEMU that has waited
+		if t.State == StateShutdown { // caused by Quit after the guest's shutdown
 			return ""
 		}
 		t.Ending.Cause = detail.Reason
@@ -115,8 +117,8 @@ func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 	return ""
 }
 
-// Changed says whether the state is other than the one reported, and marks it
-// as reported.
+// MarkReported marks the current state as reported, and reports whether it differs from the
+// previously reported state.
 func (t *Tracker) Changed() bool {
 	changed := t.State != t.Reported
 	t.Reported = t.State

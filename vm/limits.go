@@ -8,21 +8,23 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Limits are those of one guest; 0: none.
+// Limits holds the resource limits of a guest. A zero field means no limit.
 type Limits struct {
-	CPU       float64    `yaml:"cpu,omitempty" json:"cpu,omitempty" msgpack:"cpu,omitempty"`                      // processors
-	CPUWeight int        `yaml:"cpu_weight,omitempty" json:"cpu_weight,omitempty" msgpack:"cpu_weight,omitempty"` // others have 100
-	Memory    parse.Size `yaml:"memory,omitempty" json:"memory,omitempty" msgpack:"memory,omitempty"`             // with QEMU's own, and the cache of its disks
-	// IORead and IOWrite are bytes a second of all disks together, NetRate of each card each way.
+	CPU       float64    `yaml:"cpu,omitempty" json:"cpu,omitempty" msgpack:"cpu,omitempty"`                      // quota, in CPUs
+	CPUWeight int        `yaml:"cpu_weight,omitempty" json:"cpu_weight,omitempty" msgpack:"cpu_weight,omitempty"` // the default is 100
+	Memory    parse.Size `yaml:"memory,omitempty" json:"memory,omitempty" msgpack:"memory,omitempty"`             // includes QEMU's overhead and page cache
+	// IORead and IOWrite are in bytes per second for all disks together. NetRate is in bytes per
+	// second for each NIC and direction.
 	IORead  parse.Size `yaml:"io_read,omitempty" json:"io_read,omitempty" msgpack:"io_read,omitempty"`
 	IOWrite parse.Size `yaml:"io_write,omitempty" json:"io_write,omitempty" msgpack:"io_write,omitempty"`
 	NetRate parse.Size `yaml:"net_rate,omitempty" json:"net_rate,omitempty" msgpack:"net_rate,omitempty"`
 }
 
-// IsZero says whether there is none.
+// IsZero reports whether no limit is set.
 func (l Limits) IsZero() bool { return l == Limits{} }
 
-// Check lists what is wrong for a guest that needs so much memory, and may have a card without a tap of ours.
+// Check returns the problems with the limits, for a guest that needs minMemory. hasNonBridgeNIC is
+// set if a NIC has no tap created by vmctl.
 func (l Limits) Check(needs parse.Size, otherCard bool) (problems []string) {
 	add := func(wrong bool, format string, args ...any) {
 		if wrong {
@@ -39,7 +41,7 @@ func (l Limits) Check(needs parse.Size, otherCard bool) (problems []string) {
 	return problems
 }
 
-// Throttle has these devices of a QEMU share the limits of disks.
+// ThrottleDisks applies the I/O limits to the given QEMU devices, as one throttle group.
 func (l Limits) Throttle(ctx context.Context, monitor qmp.Executor, devices []string) error {
 	for _, id := range devices {
 		if err := monitor.Execute(ctx, "block_set_io_throttle", l.Throttling(id), nil); err != nil {
@@ -49,7 +51,7 @@ func (l Limits) Throttle(ctx context.Context, monitor qmp.Executor, devices []st
 	return nil
 }
 
-// Throttling is what QEMU is told of one of them.
+// ThrottleArguments returns the block_set_io_throttle arguments for one device.
 func (l Limits) Throttling(device string) map[string]any {
 	args := map[string]any{"id": device, "bps": 0, "bps_rd": int64(l.IORead), "bps_wr": int64(l.IOWrite), "iops": 0, "iops_rd": 0, "iops_wr": 0}
 	if l.IORead+l.IOWrite != 0 {

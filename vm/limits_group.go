@@ -19,11 +19,12 @@ import (
 const (
 	groups      = "/sys/fs/cgroup"
 	groupPrefix = "vmctl-guest-"
-	// period is in microseconds. A checkpoint's pause may have to wait for the next one.
+	// cpuQuotaPeriod is in microseconds. It is short because a checkpoint pause may have to wait
+	// for the next period.
 	period = 20000
 )
 
-// group is where a process is for a controller.
+// cgroup is the control group of a process for one controller.
 type group struct {
 	dir     string
 	unified bool
@@ -46,7 +47,7 @@ func groupOf(pid int, controller string) (g group, err error) {
 	return g, err
 }
 
-// set writes names and values in turns.
+// set writes alternating file names and values to the cgroup.
 func (g group) set(words ...any) error {
 	for pair := range slices.Chunk(words, 2) {
 		file, err := os.OpenFile(filepath.Join(g.dir, fmt.Sprint(pair[0])), os.O_WRONLY, 0)
@@ -62,8 +63,8 @@ func (g group) set(words ...any) error {
 
 func (g group) ours() bool { return strings.HasPrefix(filepath.Base(g.dir), groupPrefix) }
 
-// above is where a group is made for a process of this one. In the unified tree a group has
-// either processes or groups.
+// guestParent returns the cgroup under which to create a guest cgroup for a process of g. In the
+// unified hierarchy a cgroup cannot contain both processes and child cgroups.
 func (g group) above() group {
 	if g.ours() || g.unified && g.dir != groups {
 		g.dir = filepath.Dir(g.dir)
@@ -71,7 +72,7 @@ func (g group) above() group {
 	return g
 }
 
-// Bound sets the limits of processors and memory.
+// ApplyCgroup applies the CPU and memory limits to the process pid.
 func (l Limits) Bound(ctx context.Context, pid int) error {
 	var err error
 	if unit := unitOf(pid); unit != "" {
@@ -96,7 +97,8 @@ func most(n int64) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// bound is for hosts on which no systemd has made a group.
+// setCgroupLimits moves pid to its own cgroup and writes the settings for cgroup v2 or v1. It is
+// used when the guest has no systemd unit.
 func bound(pid int, controller string, wanted bool, unified, older []any) error {
 	g, err := groupOf(pid, controller)
 	if !wanted && !g.ours() {
@@ -118,7 +120,7 @@ func bound(pid int, controller string, wanted bool, unified, older []any) error 
 	return err
 }
 
-// Sweep removes the groups of QEMUs that have ended.
+// RemoveStaleCgroups removes the cgroups of QEMU processes that have exited.
 func Sweep() {
 	for _, controller := range []string{"cpu", "memory"} {
 		g, err := groupOf(os.Getpid(), controller)
@@ -129,14 +131,14 @@ func Sweep() {
 		for _, entry := range entries {
 			if pid, ok := strings.CutPrefix(entry.Name(), groupPrefix); ok && !strings.HasSuffix(pid, ".service") {
 				if _, err := os.Stat("/proc/" + pid); err != nil {
-					_ = os.Remove(filepath.Join(g.above().dir, entry.Name())) // the next end tries again
+					_ = os.Remove(filepath.Join(g.above().dir, entry.Name())) // retried after the next exit
 				}
 			}
 		}
 	}
 }
 
-// unitOf is the guest's service; empty: it has none.
+// systemdUnitOf returns the name of the guest's systemd service, or "" if it has none.
 func unitOf(pid int) string {
 	g, _ := groupOf(pid, "name=systemd")
 	if g.ours() && strings.HasSuffix(g.dir, ".service") {
@@ -145,7 +147,8 @@ func unitOf(pid int) string {
 	return ""
 }
 
-// tell has systemd do it. The guard is in the same group, but no quota holds for real-time threads.
+// setUnitProperties applies the limits through systemd. The guard shares the cgroup, but the CPU
+// quota does not apply to its real-time threads.
 func (l Limits) tell(ctx context.Context, unit string) error {
 	systemd, err := dbus.NewWithContext(ctx)
 	if err != nil {

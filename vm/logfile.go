@@ -7,16 +7,15 @@ import (
 	"os"
 )
 
-// Bound is how many bytes a log of a guest may have, and the one before it.
+// MaxLogSize is the size in bytes above which a guest's log is rotated.
 const Bound = 8 << 20
 
-// Older is where what came before a log's present beginning is.
+// RotatedLogPath returns the path of the previous generation of the log at path.
 func Older(path string) string { return path + ".1" }
 
-// KeepShort bounds a log that another process appends to and never opens anew, as
-// QEMU does: above most bytes it becomes the older log, in place of that one, and begins
-// again. What is appended in the last moment of that is lost: the writer cannot be
-// stopped. A log that does not exist is short.
+// RotateLog rotates the log at path if it is larger than maxSize. It copies the log to
+// RotatedLogPath and truncates it, because the writer, such as QEMU, never reopens the file. Data
+// appended between the copy and the truncation is lost. A missing log is not an error.
 func KeepShort(path string, most int64) error {
 	info, err := os.Stat(path)
 	if errors.Is(err, os.ErrNotExist) || err == nil && info.Size() <= most {
@@ -51,7 +50,8 @@ func cutLog(path string) (err error) {
 	if err = errors.Join(err, older.Close()); err != nil {
 		return err
 	}
-	// First, so that a crash between the two leaves something twice and nothing out.
+	// Rename before truncating, so that a crash in between duplicates lines rather than losing
+	// them.
 	if err := os.Rename(partial, Older(path)); err != nil {
 		return err
 	}

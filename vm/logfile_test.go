@@ -8,14 +8,14 @@ import (
 	"testing"
 )
 
-// TestKeepShort: whatever is appended between the looks is in the log or the one
-// before it, in order, and both together are bounded.
+// TestRotateLog checks that the rotated and the current log together hold the most recent lines in
+// order, and that their total size is limited.
 func TestKeepShort(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "serial.log")
 	if err := KeepShort(path, 100); err != nil {
 		t.Errorf("a log that is not there: %v", err)
 	}
-	writer, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600) // and keeps it open
+	writer, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600) // stays open, as in QEMU
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +44,7 @@ func TestKeepShort(t *testing.T) {
 	if err != nil || len(files) != 2 {
 		t.Errorf("%v, %v", files, err)
 	}
-	// One that cannot be kept aside stays as it is.
+	// If the copy fails, the log is left unchanged.
 	if err := os.Mkdir(Older(path)+".partial", 0o700); err != nil {
 		t.Fatal(err)
 	}

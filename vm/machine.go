@@ -13,47 +13,47 @@ import (
 )
 
 const (
-	// answer bounds a command that QEMU answers at once unless it hangs.
+	// commandTimeout limits a QMP command that completes immediately unless QEMU hangs.
 	answer = 10 * time.Second
-	// guardAnswer is how long the guard may take to kill QEMU.
+	// guardTimeout is how long the guard may take to handle a request, such as killing QEMU.
 	guardAnswer = 5 * time.Second
-	// killWait is how long a killed QEMU may take to be gone.
+	// killTimeout is how long a killed QEMU may take to exit.
 	killWait = 15 * time.Second
-	// lastWords is how long events may lag behind the end of QEMU, and the end
-	// of QEMU behind the loss of its monitor.
+	// exitGracePeriod is how long events may lag behind QEMU's exit, and how long the exit may lag
+	// behind the loss of the monitor.
 	lastWords = 2 * time.Second
 )
 
-// Machine is the QEMU that runs a guest on this host, and the connections to it and
-// its guard. All methods may be called concurrently. Close lets go of it, the guest
-// runs on.
+// Machine is a handle to the QEMU process of a guest on this host, with the connections to its
+// monitor and its guard. Its methods are safe for concurrent use. Closing a Machine does not stop
+// the guest.
 type Machine struct {
 	platform Platform
 	spec     atomic.Pointer[Spec]
 	layout   Layout
 	log      *slog.Logger
-	monitor  Monitor // nil while it is only found
+	monitor  Monitor // nil until Adopt or Start has attached
 	guard    Guard
 	devices  devices
 	screen   screen
 
 	feed      Feed[Event]
-	exclusive chan struct{} // holds a token while nobody changes the run state
-	failed    atomic.Value  // ExitReason for which the guest was given up; none: nil
-	requested chan struct{} // closed once somebody here asked for the end
-	asked     chan struct{} // one token: the right to close requested
+	exclusive chan struct{} // lock on the run state; holds a token while unlocked
+	failed    atomic.Value  // the ExitReason passed to KillAsFailed, or nil
+	requested chan struct{} // closed once this agent has requested a stop
+	asked     chan struct{} // one token: the right to close stopRequested
 	closing   chan struct{}
 	closeOnce chan struct{} // one token: the right to close closing
-	finished  chan struct{} // the watching goroutine has returned
-	done      chan struct{} // QEMU is gone, exit is set
+	finished  chan struct{} // closed when the watcher has returned
+	done      chan struct{} // closed when QEMU has exited and exit is set
 	exit      Exit
 
-	pausedAt atomic.Pointer[time.Time] // WatchStops sets it; nil: the guest runs
+	pausedAt atomic.Pointer[time.Time] // set by WatchPauses; nil while the guest runs
 }
 
-// Found is a machine that runs under its guard since before this agent. Before Adopt
-// nothing is asked of QEMU: one that flushes its disks answers nobody until their
-// mirrors' sockets are served.
+// NewMachine returns a handle to a QEMU that is already running under its guard, such as one
+// started by an earlier agent. It does not contact QEMU until Adopt, because a QEMU that is
+// flushing its disks does not answer until its mirror targets are served.
 func Found(p Platform, s Spec, l Layout, warden Guard) *Machine {
 	m := &Machine{
 		platform: p, layout: l, log: p.Log.With("vm", s.Name), guard: warden,
@@ -64,10 +64,10 @@ func Found(p Platform, s Spec, l Layout, warden Guard) *Machine {
 	return m
 }
 
-// join speaks to QEMU, and follows it from here on.
+// attach takes over monitor, reads the run state and starts the watcher.
 func (m *Machine) join(ctx context.Context, monitor Monitor) error {
 	m.monitor = confined{monitor, &guard.Door{PID: m.guard.PID(), Lent: func(path string) (disk.Needs, bool, error) { return lent(m.Spec(), path) }}}
-	// Events first, so that no change after the state was read is missed.
+	// Subscribe before reading the state, so that no change is missed.
 	events, cancel := monitor.Events()
 	state, err := m.query(ctx)
 	if err != nil {
@@ -81,7 +81,7 @@ func (m *Machine) join(ctx context.Context, monitor Monitor) error {
 		}
 	}
 	if m.Spec().Firmware == FirmwareUEFI {
-		_, _ = Board{m}.flash(ctx) // a pause may find the guest writing to it, and is the next try
+		_, _ = Board{m}.flash(ctx) // open early, as it fails during flash writes; retried on save
 	}
 	w := watcher{machine: m, events: events, tracker: Tracker{State: state, Reported: state}}
 	w.tracker.Ending.Panicked = state == StatePanicked
@@ -102,40 +102,40 @@ func token() chan struct{} {
 	return ch
 }
 
-// Spec is what the guest was started with, and what was plugged since.
+// Spec returns the spec that the guest was started with, including later hotplug changes.
 func (m *Machine) Spec() Spec { return *m.spec.Load() }
 
-// Plugged notes that the machine has another spec.
+// SetSpec records the machine's spec after a change to the running guest.
 func (m *Machine) Plugged(s Spec) {
 	m.spec.Store(&s)
 	m.devices.mu.Lock()
 	defer m.devices.mu.Unlock()
-	_ = m.devices.synic.Close() // a vCPU may come or go with its pages
+	_ = m.devices.synic.Close() // SynIC pages come and go with vCPUs
 }
 
-// Monitor is for the packages below this one's directory.
+// Monitor returns the QMP connection. It is meant only for this package and its subpackages.
 func (m *Machine) Monitor() Monitor { return m.monitor }
 
-// Layout is where its files are.
+// Layout returns the paths of the guest's files.
 func (m *Machine) Layout() Layout { return m.layout }
 
-// Guard is the connection to its guard, for whoever keeps the guest's lease.
+// Guard returns the connection to the guard, through which the caller renews the guest's lease.
 func (m *Machine) Guard() Guard { return m.guard }
 
-// Events delivers what happens from now on. The channel is closed after the
-// guest's end, after Close, and by cancel. A slow reader misses the oldest.
+// Events subscribes to future events. The channel is closed after QEMU exits, after Close, and by
+// cancel. A slow subscriber loses the oldest events.
 func (m *Machine) Events() (events <-chan Event, cancel func()) { return m.feed.Subscribe() }
 
-// Done is closed when QEMU is gone.
+// Done returns a channel that is closed when QEMU has exited.
 func (m *Machine) Done() <-chan struct{} { return m.done }
 
-// Exit is how the guest ended. Valid after Done.
+// Exit waits for Done and returns how QEMU exited.
 func (m *Machine) Exit() Exit {
 	<-m.done
 	return m.exit
 }
 
-// Ended is Exit, if the guest has ended.
+// Exited is the non-blocking form of Exit. It reports whether QEMU has exited.
 func (m *Machine) Ended() (exit Exit, ended bool) {
 	select {
 	case <-m.done:
@@ -145,8 +145,8 @@ func (m *Machine) Ended() (exit Exit, ended bool) {
 	}
 }
 
-// Close lets go of the guest and waits for its goroutine. The guest runs on. Its
-// guard's connection is the caller's, who keeps the lease with it.
+// Close stops the watcher and closes the monitor; the guest keeps running. The guard connection
+// stays open, because the caller owns it and renews the lease through it.
 func (m *Machine) Close() error {
 	select {
 	case <-m.closeOnce:
@@ -159,9 +159,9 @@ func (m *Machine) Close() error {
 	return errors.Join(m.devices.close(), m.screen.close(), m.monitor.Close())
 }
 
-// Exclusive runs f while nobody else pauses, unpauses, resets or checkpoints
-// the guest. It waits for its turn until ctx ends. f must not call methods of
-// the guest that change its run state.
+// Exclusive runs f while no other operation can pause, unpause, reset or checkpoint the guest. It
+// waits for the lock until ctx ends. f must not call a method that takes the same lock, such as
+// Pause or Reset.
 func (m *Machine) Exclusive(ctx context.Context, f func(context.Context) error) error {
 	select {
 	case <-m.exclusive:
@@ -192,8 +192,8 @@ func (m *Machine) isGone() bool {
 
 func (m *Machine) gone() error { return fmt.Errorf("guest %q: %w", m.Spec().Name, ErrStopped) }
 
-// markRequested notes that the guest's end is wanted, so that it is not taken
-// for a failure.
+// markStopRequested records that the coming exit is intentional, so that it is not reported as a
+// failure.
 func (m *Machine) markRequested() {
 	select {
 	case <-m.asked:

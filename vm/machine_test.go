@@ -15,7 +15,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// testRequest creates a guest that counts, as the agent would.
+// testRequest creates a guest that prints a counter, as the agent would, and returns its start
+// request.
 func testRequest(t *testing.T, change func(*Spec)) Request {
 	t.Helper()
 	h := realHost(t)
@@ -90,7 +91,7 @@ func mustEvent(t *testing.T, events <-chan Event, kind EventKind) Event {
 	}
 }
 
-// Both with a plain process as guard and with the real thing.
+// TestGuestLifecycle takes a guest from start to removal, with both the minimal and the real guard.
 func TestGuestLife(t *testing.T) {
 	plain, _ := testPlatform()
 	for name, p := range map[string]Platform{"plain": plain, "guard": realPlatform(t)} {
@@ -136,7 +137,7 @@ func testGuestLife(t *testing.T, p Platform) {
 	})
 	awaitCount(t, r.Layout, 3)
 
-	// A paused guest must be let run to notice the power button.
+	// Shutdown must resume a paused guest so that it notices the power button.
 	if err := g.Pause(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -173,8 +174,8 @@ func testGuestLife(t *testing.T, p Platform) {
 	}
 }
 
-// A guest that switches itself off is told from one that QEMU was ended for,
-// and from one whose QEMU was killed from outside.
+// TestGuestExitReasons checks that a guest poweroff, a requested stop and an external kill yield
+// different exit reasons.
 func TestGuestEnds(t *testing.T) {
 	p := realPlatform(t)
 	tests := map[string]struct {
@@ -290,7 +291,7 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 	}
 }
 
-// deafMonitor is connected and never answers.
+// unresponsiveMonitor is a Monitor whose commands all time out.
 type deafMonitor struct{ qmp.FileExecutor }
 
 func (*deafMonitor) Execute(context.Context, string, any, any) error {
@@ -299,7 +300,8 @@ func (*deafMonitor) Execute(context.Context, string, any, any) error {
 func (*deafMonitor) Events() (<-chan qmp.Event, func()) { return nil, func() {} }
 func (*deafMonitor) Close() error                       { return nil }
 
-// A failed start of a replica must not take its memory: it is the only copy.
+// TestFailedIncomingKeepsMemory checks that a failed start does not remove a replica's memory file,
+// which is the only copy.
 func TestFailedIncomingKeepsMemory(t *testing.T) {
 	t.Parallel()
 	p, _ := testPlatform()

@@ -6,7 +6,7 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Mirror makes the machine's. Nothing is asked of QEMU yet.
+// DiskMirror returns a DiskMirror for the machine's disks. It does not contact QEMU.
 func (m *Machine) Mirror(target, export string) *Mirror {
 	mirror := &Mirror{Monitor: lateMonitor{m}, Target: target, Export: export, Numbers: m.Spec().diskNumbers()}
 	for _, d := range m.Spec().Disks {
@@ -15,8 +15,7 @@ func (m *Machine) Mirror(target, export string) *Mirror {
 	return mirror
 }
 
-// Tracking returns the dirty bitmaps and the activity log filters of the machine's disks. Nothing
-// is asked of QEMU yet.
+// WriteTracker returns a WriteTracker for the machine's disks. It does not contact QEMU.
 func (m *Machine) Tracking(intent, export string) *Tracking {
 	return m.tracking(lateMonitor{m}, intent, export)
 }
@@ -29,7 +28,8 @@ func (m *Machine) tracking(monitor qmp.Executor, intent, export string) *Trackin
 	return t
 }
 
-// lateMonitor is the monitor that a machine found running will have; see Found.
+// lazyMonitor looks up the machine's monitor on each call, because the monitor is nil until Adopt;
+// see NewMachine.
 type lateMonitor struct{ machine *Machine }
 
 func (l lateMonitor) Execute(ctx context.Context, command string, args, reply any) error {

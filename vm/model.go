@@ -7,7 +7,7 @@ import (
 	"vmctl/vm/host"
 )
 
-// cpuTarget returns the hosts whose CPUs a guest with this accelerator must fit.
+// cpuTarget returns the hosts whose CPUs must be able to run a guest with this accelerator.
 func (h Host) cpuTarget(accel string) host.Target {
 	t := host.Target{Hosts: []host.Support{h.offer().CPU(accel)}, KVM: accel == AccelKVM}
 	if h.Paired {
@@ -16,7 +16,7 @@ func (h Host) cpuTarget(accel string) host.Target {
 	return t
 }
 
-// cpuDefault expands a CPU level. A model that is already QEMU's stays as it is.
+// cpuDefault expands a CPU level to a QEMU CPU model. Any other model is returned unchanged.
 func (s Spec) cpuDefault(h Host) string {
 	if expanded := h.cpuTarget(s.Accel).Expand(s.CPU); expanded != s.CPU {
 		s.CPU = expanded
@@ -25,9 +25,9 @@ func (s Spec) cpuDefault(h Host) string {
 	return s.CPU
 }
 
-// Tailored completes a CPU model for KVM: the hosts' physical address width and, for Windows, the
-// Hyper-V enlightenments. It is for a model that the user has just chosen, because an existing
-// guest keeps its hardware.
+// WithTunedCPU completes the CPU model of a KVM guest with the hosts' physical address width and,
+// for Windows, the Hyper-V enlightenments. Use it only for a newly chosen model, because an
+// existing guest must keep its hardware.
 func (s Spec) Tailored(h Host) Spec {
 	if s.Accel != AccelKVM {
 		return s
@@ -39,8 +39,9 @@ func (s Spec) Tailored(h Host) Spec {
 	return s
 }
 
-// cpuArgument also narrows the addresses of a guest that was made on a host with wider ones. Its
-// firmware would put devices where this host cannot reach them.
+// cpuArgument returns the value of -cpu. It reduces the physical address width of a guest created
+// on a host with a wider one, or the firmware would map devices at addresses that this host cannot
+// reach.
 func (s Spec) cpuArgument(h Host) string {
 	if s.Accel != AccelKVM {
 		return s.CPU
@@ -64,7 +65,7 @@ func (s Spec) CheckCPULevel(h Host) error {
 	return f.err(s.Name)
 }
 
-// CPUWarning returns what the user should know about the expansion of the CPU level in s, or "".
+// CPUWarning returns a warning about the expansion of the spec's CPU level, or "" if there is none.
 func (s Spec) CPUWarning(h Host) string {
 	t := h.cpuTarget(s.Accel)
 	switch model := t.Expand(s.CPU); {
@@ -81,8 +82,8 @@ func (s Spec) CPUWarning(h Host) string {
 	return ""
 }
 
-// CheckAutoCPU returns a *SpecError if the spec asks for the best CPU level and that is unknown.
-// The baseline in its place could keep an existing guest from booting.
+// CheckAutoCPU returns a *SpecError if the spec asks for the best common CPU level and that level
+// is unknown. Falling back to the baseline could prevent an existing guest from booting.
 func (s Spec) CheckAutoCPU(h Host) error {
 	var f findings
 	if host.IsAuto(s.CPU) && !h.cpuTarget(s.Accel).Known() {

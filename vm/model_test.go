@@ -7,7 +7,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// A peer that has not reported its CPU never costs a guest its level in silence.
+// TestCPUWithUnknownPeer checks that a guest never silently gets a lower CPU level because the peer
+// has not reported its CPU.
 func TestCPUWithUnknownPeer(t *testing.T) {
 	h := Host{Accel: AccelKVM, Paired: true}
 	for model, refused := range map[string]bool{"": true, "auto,+rdrand": true, "x86-64-v3": false} {
@@ -34,7 +35,8 @@ func TestCPULevelOfPeer(t *testing.T) {
 	}
 }
 
-// Windows guests of 74ae0454 keep their CPU, whether or not it has enlightenments.
+// TestStoredWindowsCPU checks that Windows guests created by release 74ae0454 keep their CPU model,
+// with or without enlightenments.
 func TestStoredWindowsCPU(t *testing.T) {
 	for _, model := range []string{"Haswell", host.Baseline + ",hv-relaxed,hv-vapic,hv-time,hv-spinlocks=0x1fff"} {
 		if got := (Spec{OS: OSWindows, Accel: AccelKVM, CPU: model}).Defaults(Host{}).CPU; got != model {

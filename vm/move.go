@@ -6,7 +6,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrClosed says that a machine is gone, or that this agent has let go of it.
+// ErrClosed means that the monitor connection is closed, because QEMU has exited or the Machine was
+// closed.
 var ErrClosed = qmp.ErrClosed
 
 func (m *Machine) disk(i int) BlocksDisk {
@@ -14,24 +15,24 @@ func (m *Machine) disk(i int) BlocksDisk {
 	return BlocksDisk{Monitor: m.monitor, Number: m.Spec().DiskNumber(i), Name: d.Name, Preallocated: d.Preallocate, Device: m.Spec().DiskDevice(i), Limits: m.Spec().Limits}
 }
 
-// CopyDisk copies a disk of the running guest to a file that is there, empty and as large,
-// until they differ by little.
+// CopyDisk starts to relocate the i-th disk to an existing empty image of the same size, while the
+// guest runs; see BlockDevice.Copy.
 func (m *Machine) CopyDisk(ctx context.Context, i int, to DiskFile, tell func(done, total int64)) error {
 	return m.disk(i).Copy(ctx, to.Path, to.Format, tell)
 }
 
-// FinishDisk copies the rest while the guest stands still. Until it goes on, both files
-// are the disk, durably.
+// FinishDiskCopy copies the remaining data of the i-th disk while the guest is paused. Both images
+// then durably hold the same content until the guest resumes.
 func (m *Machine) FinishDisk(ctx context.Context, i int) error { return m.disk(i).Finish(ctx) }
 
-// FillDisk has a disk take over all that it lacks from what it is based on; see blocks.BlocksDisk.
+// StreamDisk copies all missing data from the i-th disk's backing image; see BlockDevice.Stream.
 func (m *Machine) FillDisk(ctx context.Context, i int, tell func(done, total int64)) error {
 	return m.disk(i).Fill(ctx, tell)
 }
 
-// SettleDisk ends what is left of the move of a disk. If the guest stands still, the disk is
-// in the file at path afterwards, which is on record. is says where it is, also with an
-// error if that is about something else; its path is empty if it is not known.
+// SettleRelocation completes or rolls back the relocation of the i-th disk. path is the image in
+// the caller's persistent record; a paused guest is switched to that image. current is the image in
+// use, and is set even if the cleanup fails. Its path is empty if the image in use is unknown.
 func (m *Machine) SettleDisk(ctx context.Context, i int, path string) (is DiskFile, err error) {
 	is.Path, is.Format, err = m.disk(i).Settle(ctx, path)
 	return is, err

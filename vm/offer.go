@@ -7,7 +7,7 @@ import (
 	"vmctl/vm/host"
 )
 
-// The devices of guests.
+// QEMU device types that guests use.
 const (
 	deviceDisk      = "virtio-blk-pci"
 	deviceNIC       = "virtio-net-pci"
@@ -19,16 +19,17 @@ const (
 
 var allDevices = []string{deviceDisk, deviceNIC, deviceSerialBus, deviceRNG, devicePanic, deviceVGA}
 
-// offered says whether a list has a name, as far as is known.
+// isSupported reports whether list contains name. An empty list means unknown, which counts as
+// supported.
 func offered(list []string, name string) bool { return len(list) == 0 || slices.Contains(list, name) }
 
-// offer is what this host's QEMU has, as far as is known.
+// capabilities returns what the local QEMU supports, as far as that is known.
 func (h Host) offer() host.QEMU {
-	o, _ := h.Offers.Now() // what is wrong with QEMU, its start says
+	o, _ := h.Offers.Now() // a broken QEMU is reported when it is started
 	return o
 }
 
-// both are the machine types that this host has, and the other one too.
+// commonMachineTypes returns the machine types that both hosts support.
 func (h Host) both() (names []string) {
 	for _, name := range h.offer().Machines {
 		if offered(h.Peer.Machines, name) {
@@ -38,8 +39,8 @@ func (h Host) both() (names []string) {
 	return names
 }
 
-// machine is the type that a new guest gets: the same everywhere if QEMU has that,
-// else the newest that both hosts have.
+// defaultMachineType returns the machine type for a new guest: DefaultMachine if available, else
+// the newest type that both hosts support, else the newest local type.
 func (h Host) machine() string {
 	here, both := h.offer().Machines, h.both()
 	switch {
@@ -51,7 +52,7 @@ func (h Host) machine() string {
 	return here[0]
 }
 
-// devices are the types of the guest's devices, and what of the spec asks for each.
+// requiredDevices maps each device type that the guest needs to the spec field that requires it.
 func (s Spec) devices() map[string]string {
 	wanted := map[string]string{}
 	for device, word := range map[string]struct {
@@ -68,7 +69,8 @@ func (s Spec) devices() map[string]string {
 	return wanted
 }
 
-// Without are the small devices that the guest does not have.
+// DisabledDevices returns the optional device types (guest agent channel, RNG, pvpanic) that the
+// guest does not have.
 func (s Spec) Without() (names []string) {
 	wanted := s.devices()
 	for _, device := range []string{deviceSerialBus, deviceRNG, devicePanic} {
@@ -79,8 +81,8 @@ func (s Spec) Without() (names []string) {
 	return names
 }
 
-// checkOffer says what of the guest's hardware a QEMU lacks; whose it is is said in
-// the words of "on this host".
+// checkCapabilities adds a problem for each part of the guest's hardware that a QEMU does not
+// support. where names the host, as in "on this host".
 func (s Spec) checkOffer(f *findings, o host.QEMU, where string) {
 	if !offered(o.Machines, s.Machine) {
 		f.add("machine %q: QEMU %s does not have it; it has %s", s.Machine, where, strings.Join(o.Machines, ", "))

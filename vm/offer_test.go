@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// What QEMUs answer, as far as it matters: those of RHEL 9 and 10 and one of a time
-// to come as their sources have it, Debian 13's as it is.
+// Abridged help output of several QEMU builds. The RHEL 9, RHEL 10 and future versions are derived
+// from the sources; Debian 13's is real output.
 const (
 	rhel9 = `
 Supported machines are:
@@ -68,7 +68,7 @@ Recognized CPUID flags:
 `
 )
 
-// fakeQEMU is a host with a program that answers as a QEMU does.
+// fakeQEMU returns a Host whose QEMU is a script that prints the given help output.
 func fakeQEMU(t *testing.T, machines, devices string) Host {
 	t.Helper()
 	program := filepath.Join(t.TempDir(), "qemu")
@@ -87,20 +87,20 @@ func writeQEMU(t *testing.T, program, machines, devices string) {
 	if err := os.WriteFile(program+".new", []byte(text+"*) exit 1;;\nesac\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Rename(program+".new", program); err != nil { // as package managers do it
+	if err := os.Rename(program+".new", program); err != nil { // replace atomically, as package managers do
 		t.Fatal(err)
 	}
 }
 
-// TestHardwareOfDistributions: a new guest has a machine that QEMU has on both hosts,
-// and no device that one of them lacks.
+// TestHardwareOfDistributions checks that a new guest gets a machine type that both hosts support,
+// and no device that either host lacks.
 func TestHardwareOfDistributions(t *testing.T) {
 	old, debian := fakeQEMU(t, rhel9, someDevices), fakeQEMU(t, debian13, allOfThem)
 	for _, test := range []struct {
 		name       string
 		here, peer Host
 		machine    string
-		panics     bool // it has a pvpanic
+		panics     bool // the guest gets pvpanic
 		refused    string
 	}{
 		{"nothing is known", testHost(), testHost(), "pc-q35-7.2", true, ""},
@@ -124,8 +124,8 @@ func TestHardwareOfDistributions(t *testing.T) {
 	}
 }
 
-// TestHardwareThatIsAskedFor is refused by its name where QEMU lacks it, and what is
-// stored stays as it is.
+// TestUnsupportedHardware checks that hardware which QEMU lacks is rejected by name, and that
+// Defaults does not alter a stored spec.
 func TestHardwareThatIsAskedFor(t *testing.T) {
 	h := fakeQEMU(t, rhel9, someDevices)
 	released := Spec{Name: "web", CPU: "pdp11"}.Defaults(testHost())
@@ -167,7 +167,7 @@ func TestOffersFollowAnUpgrade(t *testing.T) {
 	}
 }
 
-// TestQEMUOffers: this host's own QEMU has all that a guest gets.
+// TestLocalQEMUCapabilities checks that this host's QEMU supports all default hardware.
 func TestQEMUOffers(t *testing.T) {
 	found, err := realHost(t).Offers.Now()
 	if err != nil || len(found.Devices) != len(allDevices) || !slices.Contains(found.Machines, DefaultMachine) || !slices.Contains(found.CPUs, "qemu64") {

@@ -16,37 +16,38 @@ import (
 )
 
 const (
-	// outputMost is how much of a card's output may wait: at a gigabit a second, a quarter of a
-	// second. What does not fit is dropped, and the guest's TCP sends less.
+	// maxBufferedOutput limits the buffered bytes per NIC, about a quarter of a second at 1 Gbit/s.
+	// Excess frames are dropped, which makes the guest's TCP slow down.
 	outputMost = 32 << 20
-	// longest is the longest frame that QEMU hands over, with a header of its own.
+	// maxFrameSize is the largest frame that QEMU passes on, including its header.
 	longest = 128 << 10
-	// outputHeader is before each frame: its length, and that of the card's own header in it.
+	// frameHeaderSize is the size of the prefix of each frame: the frame's length and the length of
+	// the vnet header within it.
 	outputHeader = 8
-	// together is how long frames may be sent after each other to be one batch.
+	// batchWindow is the time within which consecutive frames join the same batch.
 	together = time.Millisecond
 )
 
-// batch are frames that were sent at about the same time, and belong to one checkpoint.
+// frameBatch holds frames that were sent at about the same time and belong to the same checkpoint.
 type batch struct {
 	frames     []byte
-	checkpoint uint64 // 0: to the next that is taken
+	checkpoint uint64 // 0 until the next checkpoint is marked
 	since      time.Time
 }
 
-// card is the output of one network card.
+// nicBuffer buffers the output of one NIC.
 type card struct {
 	out, in *net.UnixConn
-	raw     syscall.RawConn // of out
+	raw     syscall.RawConn // the descriptor of out
 	delays  *delays
-	waits   chan<- time.Time // see Gate
+	waits   chan<- time.Time // see OutputBuffer.Pending
 
 	mu      sync.Mutex
-	some    *sync.Cond // there is something to send, or nothing any more
-	read    []byte     // the beginning of a frame
+	some    *sync.Cond // signalled when released grows or the buffer closes
+	read    []byte     // an incomplete frame
 	held    []batch    // oldest first
 	free    net.Buffers
-	size    int64 // of held and free
+	size    int64 // bytes in held and released
 	dropped int64
 	open    bool
 	closed  bool
@@ -70,7 +71,7 @@ func newCard(ctx context.Context, sockets Sockets, delays *delays, waits chan<- 
 	return c, nil
 }
 
-// receive takes what the card sends until the connection ends.
+// receive buffers the NIC's frames until the connection ends.
 func (c *card) receive() error {
 	var why error
 	err := c.raw.Read(func(fd uintptr) (ended bool) {
@@ -82,7 +83,7 @@ func (c *card) receive() error {
 
 var errEnded = errors.New("QEMU has closed the connection")
 
-// drain takes all that QEMU has written so far; nil: there is no more at present.
+// drain reads everything that QEMU has written so far. It returns nil when the read would block.
 func (c *card) drain(fd uintptr) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -106,7 +107,7 @@ func (c *card) drain(fd uintptr) error {
 	}
 }
 
-// split takes whole frames off what was read.
+// splitFrames moves the complete frames from the read buffer to the held batches.
 func (c *card) split(now time.Time) error {
 	rest := c.read
 	for len(rest) >= outputHeader {
@@ -124,12 +125,12 @@ func (c *card) split(now time.Time) error {
 	return nil
 }
 
-// whole puts the card's own header before a frame that lacks it, as QEMU's announcements of a
-// guest's new place do: QEMU says how long it is all the same, and would take the beginning of
-// the frame for it.
+// ensureVnetHeader prepends a zeroed vnet header to a frame that lacks one, as QEMU's
+// self-announcements do. QEMU still declares a header length for such a frame, and on reinjection
+// would mistake the start of the frame for the header.
 func whole(frame []byte) []byte {
 	own := binary.BigEndian.Uint32(frame[4:])
-	if own == 0 || own > longest || !bytes.HasPrefix(frame[outputHeader:], broadcast) { // no card's header begins so
+	if own == 0 || own > longest || !bytes.HasPrefix(frame[outputHeader:], broadcast) { // no vnet header starts like that
 		return frame
 	}
 	size := uint32(len(frame) - outputHeader)
@@ -138,7 +139,7 @@ func whole(frame []byte) []byte {
 	return append(append(mended, make([]byte, own)...), frame[outputHeader:]...)
 }
 
-// broadcast is the address that frames to everybody begin with.
+// broadcastMAC is the destination address at the start of a broadcast frame.
 var broadcast = bytes.Repeat([]byte{0xff}, 6)
 
 func (c *card) take(frame []byte, now time.Time) {
@@ -158,11 +159,11 @@ func (c *card) take(frame []byte, now time.Time) {
 	}
 	select {
 	case c.waits <- now:
-	default: // somebody was told already
+	default: // a notification is already pending
 	}
 }
 
-// let lets the first n batches out.
+// releaseBatches queues the first n batches for sending. The caller holds c.mu.
 func (c *card) let(n int) {
 	if n == 0 {
 		return
@@ -172,12 +173,13 @@ func (c *card) let(n int) {
 		c.free = append(c.free, b.frames)
 		c.delays.add(now.Sub(b.since))
 	}
-	c.held = slices.Delete(c.held, 0, n) // lets go of the frames, too
+	c.held = slices.Delete(c.held, 0, n) // also drops the references to the frames
 	c.some.Signal()
 }
 
-// mark has all that the card has sent belong to checkpoint n. QEMU has written it already,
-// for the guest stands still. If its connection is lost, nothing leaves: receive says so.
+// mark assigns all unassigned frames to checkpoint n. The guest is paused, so QEMU has already
+// written them all. Read errors are ignored here: receive reports a lost connection, and no frame
+// leaves early.
 func (c *card) mark(n uint64) {
 	_ = c.raw.Control(func(fd uintptr) { _ = c.drain(fd) })
 	c.mu.Lock()
@@ -205,7 +207,7 @@ func (c *card) setOpen(open bool) {
 	}
 }
 
-// send gives QEMU what may leave.
+// send writes released frames back to QEMU until the buffer is closed.
 func (c *card) send() error {
 	for {
 		c.mu.Lock()
@@ -229,7 +231,7 @@ func (c *card) send() error {
 	}
 }
 
-// empty says whether QEMU has read back all that the card has sent.
+// isEmpty reports whether QEMU has read back every frame that the NIC has sent.
 func (c *card) empty() bool {
 	_ = c.raw.Control(func(fd uintptr) { _ = c.drain(fd) })
 	if held, _ := c.waiting(); held > 0 {

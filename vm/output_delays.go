@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// delays are the times that frames were held lately.
+// delayWindow is a ring buffer of the most recent buffering delays.
 type delays struct {
 	mu   sync.Mutex
 	last [1000]time.Duration
@@ -20,7 +20,7 @@ func (d *delays) add(t time.Duration) {
 	d.n++
 }
 
-// forget is for delays that say nothing about those to come.
+// reset discards the samples, for when they no longer predict future delays.
 func (d *delays) forget() {
 	d.mu.Lock()
 	defer d.mu.Unlock()

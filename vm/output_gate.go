@@ -9,22 +9,23 @@ import (
 	"time"
 )
 
-// Sockets are where QEMU listens for one card: it writes what the card sends to Out, and
-// reads what may leave from In.
+// redirectorSockets holds the sockets on which QEMU listens for one NIC. QEMU writes the NIC's
+// outgoing frames to Out and reads released frames from In.
 type Sockets struct{ Out, In string }
 
-// Gate holds the output of one guest. It begins closed.
+// OutputBuffer holds a guest's outgoing frames until their checkpoint is released. A new
+// OutputBuffer is buffering.
 type Gate struct {
 	cards  []*card
 	delays delays
 	work   sync.WaitGroup
 	once   sync.Once
-	waits  chan time.Time // has since when something waits that belongs to no checkpoint yet
-	broken chan struct{}  // closed when a card's connection is lost
-	why    error          // of broken
+	waits  chan time.Time // arrival time of the first frame without a checkpoint
+	broken chan struct{}  // closed when a NIC's connection is lost
+	why    error          // the reason for broken
 }
 
-// Join takes over the output of the cards.
+// connectOutputBuffer connects to the redirector sockets of a guest's NICs and starts buffering.
 func Join(ctx context.Context, cards []Sockets) (*Gate, error) {
 	g := &Gate{broken: make(chan struct{}), waits: make(chan time.Time, 1)}
 	for i, sockets := range cards {
@@ -39,7 +40,7 @@ func Join(ctx context.Context, cards []Sockets) (*Gate, error) {
 	return g, nil
 }
 
-// dial bounds how long QEMU may take to accept a connection.
+// redirectorDialTimeout is how long QEMU may take to accept a connection.
 const dialBound = 2 * time.Second
 
 func outputDial(ctx context.Context, path string) (*net.UnixConn, error) {
@@ -59,11 +60,12 @@ func (g *Gate) lost(err error) {
 	})
 }
 
-// Broken is closed when a connection to QEMU is lost: it ended, or the gate was closed.
+// Broken returns a channel that is closed when a connection to QEMU is lost or the buffer is
+// closed.
 func (g *Gate) Broken() <-chan struct{} { return g.broken }
 
-// Mark says that the guest stands still, and checkpoint n is being taken: all that it has
-// sent belongs to that one or to an earlier one.
+// Mark assigns all frames sent since the previous Mark to checkpoint n. The guest must be paused
+// for that checkpoint.
 func (g *Gate) Mark(n uint64) {
 	for _, c := range g.cards {
 		c.mark(n)
@@ -74,25 +76,27 @@ func (g *Gate) Mark(n uint64) {
 	}
 }
 
-// Waits tells since when something waits that was sent after the last Mark.
+// Pending returns a channel that delivers the arrival time of the first frame buffered since the
+// last Mark.
 func (g *Gate) Waits() <-chan time.Time { return g.waits }
 
-// Release lets out what belongs to checkpoint n and those before it.
+// Release sends the frames of checkpoint n and all earlier checkpoints.
 func (g *Gate) Release(n uint64) {
 	for _, c := range g.cards {
 		c.release(n)
 	}
 }
 
-// Open lets everything out at once, from here on: nobody can take the guest back to an
-// earlier moment.
+// PassThrough sends all buffered frames and stops buffering. Call it only while no failover can
+// roll the guest back.
 func (g *Gate) Open() {
 	for _, c := range g.cards {
 		c.setOpen(true)
 	}
 }
 
-// Flush is Open, and waits until QEMU has taken everything, or ctx ends.
+// Flush calls PassThrough and waits until QEMU has read all frames, a connection is lost or ctx
+// ends.
 func (g *Gate) Flush(ctx context.Context) {
 	g.Open()
 	for _, c := range g.cards {
@@ -108,7 +112,8 @@ func (g *Gate) Flush(ctx context.Context) {
 	}
 }
 
-// Hold begins to hold. The checkpoint that counts next must be taken after it.
+// Hold resumes buffering. The next checkpoint that a failover may use must be taken after this
+// call.
 func (g *Gate) Hold() {
 	g.delays.forget()
 	for _, c := range g.cards {
@@ -116,7 +121,8 @@ func (g *Gate) Hold() {
 	}
 }
 
-// Held is what waits at present, and Dropped what found no room, in bytes.
+// Stats returns the bytes currently buffered and the total bytes dropped because the buffer was
+// full.
 func (g *Gate) Held() (held, dropped int64) {
 	for _, c := range g.cards {
 		h, d := c.waiting()
@@ -125,15 +131,16 @@ func (g *Gate) Held() (held, dropped int64) {
 	return held, dropped
 }
 
-// Delay is how long frames were held lately: the middle one, and one in a hundred longer.
+// Delay returns the median and the 99th percentile of recent buffering delays.
 func (g *Gate) Delay() (median, p99 time.Duration) { return g.delays.quantiles() }
 
-// Close drops what is held, and all that the guest sends as long as QEMU has its filter.
+// Close drops the buffered frames. QEMU also drops all later frames for as long as its filters are
+// installed.
 func (g *Gate) Close() error {
 	for _, c := range g.cards {
 		c.close()
 	}
 	g.work.Wait()
-	g.lost(net.ErrClosed) // a gate without cards has no connection that would report it
+	g.lost(net.ErrClosed) // without NICs, no connection would report the close
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 	"vmctl/store/seedtest"
 )
 
-// hypervisor is QEMU's side of one card.
+// fakeRedirector plays QEMU's side of the output buffering of one NIC.
 type hypervisor struct {
 	*testing.T
 	gate    *Gate
@@ -24,7 +24,7 @@ type hypervisor struct {
 
 func newHypervisor(t *testing.T) *hypervisor {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "out") // a socket's path is short
+	dir, err := os.MkdirTemp("", "out") // socket paths must be short
 	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	sockets := Sockets{Out: filepath.Join(dir, "out"), In: filepath.Join(dir, "in")}
@@ -55,7 +55,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// frame is one as QEMU writes it, with a number in it.
+// numberedFrame returns a frame in QEMU's format whose payload starts with n.
 func frame(n, size int) []byte {
 	f := make([]byte, outputHeader+max(size, 4))
 	binary.BigEndian.PutUint32(f, uint32(len(f)-outputHeader))
@@ -70,7 +70,8 @@ func (h *hypervisor) sends(frame []byte) {
 	must(h.T, err)
 }
 
-// gets reads the next frame that leaves; none if there is none for a while.
+// receive returns the number of the next released frame. ok is false if none arrives within
+// timeout.
 func (h *hypervisor) gets(patience time.Duration) (n int, ok bool) {
 	h.Helper()
 	must(h.T, h.in.SetReadDeadline(time.Now().Add(patience)))
@@ -87,8 +88,8 @@ func (h *hypervisor) gets(patience time.Duration) (n int, ok bool) {
 	return int(binary.BigEndian.Uint32(body)), true
 }
 
-// TestNothingLeavesEarly: whatever the order of frames, checkpoints, releases and times
-// without a peer, what leaves is what was sent, in order, each once, and never before its
+// TestNothingLeavesEarly checks, for a random sequence of frames, checkpoints, releases and
+// pass-through periods, that each frame leaves exactly once, in order, and never before its
 // checkpoint is released.
 func TestNothingLeavesEarly(t *testing.T) {
 	seed := seedtest.Seed()
@@ -99,7 +100,8 @@ func TestNothingLeavesEarly(t *testing.T) {
 	}
 }
 
-// TestMutant: a gate that lets packets out that belong to the next checkpoint is seen.
+// TestEarlyReleaseIsDetected checks that the random test catches a buffer that releases one
+// checkpoint too many.
 func TestMutant(t *testing.T) {
 	h := newHypervisor(t)
 	wrong := h.tale(7, func(n uint64) { h.gate.Release(n + 1) })
@@ -108,10 +110,10 @@ func TestMutant(t *testing.T) {
 	}
 }
 
-// tale sends, marks and releases at random, and says what is wrong with what leaves.
+// runRandomOps sends, marks and releases at random. It returns the first violation, or "".
 func (h *hypervisor) tale(seed uint64, release func(uint64)) (wrong string) {
 	random := rand.New(rand.NewPCG(seed, 0))
-	sent, marked, may, left := 0, []int{0}, 0, 0 // marked: frames up to each checkpoint
+	sent, marked, may, left := 0, []int{0}, 0, 0 // marked[n] counts the frames up to checkpoint n
 	open := false
 	for step := range 3000 {
 		switch what := random.IntN(100); {
@@ -133,7 +135,7 @@ func (h *hypervisor) tale(seed uint64, release func(uint64)) (wrong string) {
 			may = max(may, marked[n])
 		case what < 97:
 			h.gate.Open()
-			h.gate.Mark(uint64(len(marked))) // all that was sent has arrived, and left
+			h.gate.Mark(uint64(len(marked))) // drains the socket, so all frames have left
 			marked = append(marked, sent)
 			open, may = true, sent
 		default:
@@ -165,7 +167,7 @@ func (h *hypervisor) tale(seed uint64, release func(uint64)) (wrong string) {
 	return ""
 }
 
-// TestAnnouncement: a frame of QEMU's own, which has no header of the card's, gets one.
+// TestAnnouncement checks that a QEMU self-announcement, which lacks the vnet header, is given one.
 func TestAnnouncement(t *testing.T) {
 	h := newHypervisor(t)
 	frame := append(bytes.Repeat([]byte{0xff}, 6), "from us, and more"...)
@@ -182,7 +184,7 @@ func TestAnnouncement(t *testing.T) {
 	}
 }
 
-// TestWaits: it is told that something waits, until a checkpoint has it.
+// TestPending checks that Pending signals a buffered frame until Mark assigns it to a checkpoint.
 func TestWaits(t *testing.T) {
 	h := newHypervisor(t)
 	sent := time.Now()
@@ -204,7 +206,8 @@ func TestWaits(t *testing.T) {
 	}
 }
 
-// TestFull: what finds no room is dropped whole, and the rest leaves in order.
+// TestOutputBufferFull checks that excess frames are dropped whole and that the others leave in
+// order.
 func TestFull(t *testing.T) {
 	h := newHypervisor(t)
 	const size = 60_000
@@ -240,8 +243,8 @@ func TestFull(t *testing.T) {
 	}
 }
 
-// TestBroken: whoever holds the gate hears that QEMU is gone, or sends what is none of its
-// frames.
+// TestOutputBufferBroken checks that Broken fires when QEMU closes the connection or sends a
+// malformed frame.
 func TestBroken(t *testing.T) {
 	for name, end := range map[string]func(*hypervisor){
 		"closed":   func(h *hypervisor) { must(t, h.out.Close()) },

@@ -10,10 +10,11 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// outputAnswer bounds what QEMU does at once unless it hangs.
+// outputFilterTimeout limits the QMP commands that add or remove the filters. They complete
+// immediately unless QEMU hangs.
 const outputAnswer = 10 * time.Second
 
-// filters hold back what the machine's cards send.
+// outputFilters returns the redirector filter of each of the machine's NICs.
 func filters(m *Machine) (filters []qmp.Filter) {
 	for i := range m.Spec().NICs {
 		i = m.Spec().NICNumber(i)
@@ -23,9 +24,9 @@ func filters(m *Machine) (filters []qmp.Filter) {
 	return filters
 }
 
-// Hold has all that the guest's network cards send go through the gate that it
-// returns. Whoever closes the gate, or dies, leaves the guest without a way out until
-// somebody calls Hold again, or Free.
+// StartOutputBuffering redirects all of the guest's outgoing frames through the returned buffer. If
+// the buffer is closed or the agent dies, the guest cannot send until the next StartOutputBuffering
+// or StopOutputBuffering.
 func Hold(ctx context.Context, m *Machine) (*Gate, error) {
 	ctx, cancel := context.WithTimeout(ctx, outputAnswer)
 	defer cancel()
@@ -36,7 +37,7 @@ func Hold(ctx context.Context, m *Machine) (*Gate, error) {
 		}
 		sockets = append(sockets, Sockets{Out: f.Out, In: f.In})
 	}
-	gate, err := Join(ctx, sockets) // before the first frame is filtered, or it would be dropped
+	gate, err := Join(ctx, sockets) // before adding the filters, or frames would be dropped
 	if err != nil {
 		return nil, fmt.Errorf("hold back what %s sends: %w", m.Spec().Name, err)
 	}
@@ -48,7 +49,7 @@ func Hold(ctx context.Context, m *Machine) (*Gate, error) {
 	return gate, nil
 }
 
-// Free lets the guest's cards send by themselves again.
+// StopOutputBuffering removes the filters, so that the guest's NICs send directly again.
 func Free(ctx context.Context, m *Machine) error {
 	ctx, cancel := context.WithTimeout(ctx, outputAnswer)
 	defer cancel()
@@ -62,8 +63,8 @@ func Free(ctx context.Context, m *Machine) error {
 	return nil
 }
 
-// TrafficOf is how many bytes the cards of a guest that runs here have sent and received. It is
-// not known if one has no tap.
+// GuestTraffic returns the bytes sent and received by all NICs of a guest running on this host.
+// known is false if a NIC has no tap.
 func TrafficOf(s Spec) (sent, received int64, known bool) {
 	table, err := os.ReadFile("/proc/net/dev")
 	for i := range s.NICs {
@@ -76,7 +77,7 @@ func TrafficOf(s Spec) (sent, received int64, known bool) {
 	return sent, received, err == nil
 }
 
-// Forget removes what is left of the gate before a card that is gone.
+// removeOutputFilter removes the redirector filter of the unplugged NIC that used tap.
 func Forget(ctx context.Context, m *Machine, tap string) error {
 	for i, f := range filters(m) {
 		if m.Spec().TapName(i) == tap {

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// Traffic finds in the text of /proc/net/dev how many bytes the guest behind a tap has sent and
-// received. What it sends, the tap receives.
+// parseTapTraffic returns the bytes sent and received by the guest behind tap, given the content of
+// /proc/net/dev. What the guest sends, the tap counts as received.
 func Traffic(table, tap string) (sent, received int64, found bool) {
 	for line := range strings.Lines(table) {
 		rest, ok := strings.CutPrefix(strings.TrimSpace(line), tap+":")

@@ -9,9 +9,9 @@ import (
 
 const maxSpec = parse.MostFile
 
-// ParseSpec reads a spec file: one YAML document, nothing unknown in it. It
-// fills in nothing and checks no values; that is Defaults and Validate. The
-// error is a *SpecError that lists every problem with its line.
+// ParseSpec parses a spec file, which must be a single YAML document without unknown fields. It
+// neither fills in defaults nor checks values; see Defaults and Validate. The error is a *SpecError
+// that lists every problem with its line number.
 func ParseSpec(data []byte) (Spec, error) {
 	var s Spec
 	if len(data) > maxSpec {
@@ -27,7 +27,8 @@ func ParseSpec(data []byte) (Spec, error) {
 	return s, nil
 }
 
-// words name the parts of a spec.
+// specTerms holds the user-facing names of a spec's parts for parse errors. Parts and Kinds are
+// keyed by Go type name.
 var words = parse.Words{
 	Parts: map[string]string{
 		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Limits": "limits", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
@@ -41,7 +42,7 @@ var words = parse.Words{
 	Else: map[string]string{
 		"ram": "memory", "mem": "memory", "vcpus": "cpus", "smp": "cpus", "cores": "cpus", "image": "disks: [{image: FILE}]", "size": "disks: [{size: SIZE}]",
 		"network": "nics: [{bridge: BRIDGE}]", "net": "nics: [{bridge: BRIDGE}]", "bridge": "nics: [{bridge: BRIDGE}]", "cmdline": "append",
-		"shutdown-timeout": "shutdown-timeout` in `/etc/vmctl/vmctl.yaml", // of all guests of a host
+		"shutdown-timeout": "shutdown-timeout` in `/etc/vmctl/vmctl.yaml", // a host-wide setting
 	},
 }
 

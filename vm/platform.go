@@ -12,17 +12,17 @@ import (
 	"vmctl/vm/uffd"
 )
 
-// Monitor is a connection to the monitor of one QEMU; qmp.Client is one.
+// Monitor is a QMP connection to one QEMU. qmp.Client implements it.
 type Monitor interface {
 	qmp.FileExecutor
-	// Events delivers events from now on. The channel is closed when the
-	// connection ends or cancel is called.
+	// Events subscribes to future events. The channel is closed when the connection ends or cancel
+	// is called.
 	Events() (events <-chan qmp.Event, cancel func())
 	Close() error
 }
 
-// Guard is the connection to the guard of one machine; guard.Client is one, and
-// says what each of these does.
+// Guard is the connection to the guard of one machine. guard.Client implements it and documents the
+// methods.
 type Guard interface {
 	PID() int
 	Launch() guard.Launch
@@ -48,8 +48,7 @@ type Guard interface {
 	Close() error
 }
 
-// Network makes and removes the host's end of network cards; package network
-// does.
+// Network manages the host side of NICs. Package network provides the real implementation.
 type Network interface {
 	Attach(tap, bridge, mac string, queues int) error
 	Restrict(tap string, user int, rules network.Rules) error
@@ -60,26 +59,28 @@ type Network interface {
 	Rejoin(tap, bridge string) (joined bool, err error)
 }
 
-// Platform is what a machine needs of its host.
+// Platform holds the host services that a Machine depends on. Tests can replace them.
 type Platform struct {
-	// Launch starts the guard and through it QEMU. It returns once QEMU has
-	// been executed; QEMU may still end on a bad argument.
+	// Launch starts the guard, which starts QEMU. It returns once QEMU has been executed; QEMU may
+	// still exit because of a bad argument.
 	Launch func(context.Context, guard.Launch) (Guard, error)
-	// Dial connects to a monitor's socket and fails if none listens there.
+	// Dial connects to a QMP socket. It fails if nothing is listening.
 	Dial    func(ctx context.Context, socket string) (Monitor, error)
 	Network Network
-	// KVM is the path of its device; empty: nobody looks whether it is there.
+	// KVM is the path of the KVM device. If it is empty, the device is not checked before a start.
 	KVM string
-	// Jail has each QEMU confined, with JailPaths in sight beside the system's.
+	// Jail runs each QEMU in a sandbox. JailPaths are visible there in addition to the system
+	// directories.
 	Jail      bool
 	JailPaths []string
-	// Tracking returns the mode of dirty page tracking for new QEMUs, or why there is none. It may be nil.
+	// DirtyPageMode returns the dirty page tracking mode for new QEMU processes, or the reason why
+	// tracking is unavailable. If it is nil, tracking is disabled.
 	Tracking func() (uffd.Mode, error)
 	Log      *slog.Logger
 }
 
-// NewPlatform is this host's. Guards are started by the launcher, as program, which
-// is vmctl itself.
+// NewPlatform returns the Platform of this host. launcher starts each guard by running program, the
+// vmctl executable.
 func NewPlatform(program string, launcher guard.Launcher, log *slog.Logger) Platform {
 	return Platform{
 		Launch: func(ctx context.Context, l guard.Launch) (Guard, error) {
@@ -103,7 +104,7 @@ func NewPlatform(program string, launcher guard.Launcher, log *slog.Logger) Plat
 	}
 }
 
-// hostNetwork is the Network of this host.
+// hostNetwork implements Network with package network.
 type hostNetwork struct{}
 
 func (hostNetwork) Attach(tap, bridge, mac string, queues int) error {

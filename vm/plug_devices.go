@@ -9,15 +9,15 @@ import (
 
 type plugObject = map[string]any
 
-// plugDevice is a disk, a card or a CPU.
+// hotplugDevice describes a disk, NIC or vCPU in the form that QMP needs to add or remove it.
 type plugDevice struct {
-	id, name  string // QEMU's, and for people
+	id, name  string // QEMU's device ID, and a name for messages
 	removable bool
 	words     plugObject
-	backends  []plugObject // the lowest first
+	backends  []plugObject // lowest node first
 	nic       NIC
 	tap       string
-	queues    int // of the tap
+	queues    int // number of tap queues
 }
 
 func find(list []plugDevice, id string) *plugDevice {
@@ -27,7 +27,8 @@ func find(list []plugDevice, id string) *plugDevice {
 	return nil
 }
 
-// devicesOf reads them off the command line, where each stands behind its backends.
+// hotplugDevices extracts the disks, NICs and vCPUs from the spec's command line, where each device
+// follows its backends.
 func devicesOf(s Spec, l Layout, o Options) (list []plugDevice) {
 	known := map[any]plugDevice{}
 	for i, d := range s.Disks {
@@ -47,7 +48,7 @@ func devicesOf(s Spec, l Layout, o Options) (list []plugDevice) {
 			backends = append(backends, plugParse(line[i+1], "type"))
 		case "-device":
 			words := plugParse(line[i+1], "driver")
-			delete(words, "bootindex") // it is no part of a state, and may be another device's
+			delete(words, "bootindex") // not in the device state, and another device may have the index
 			if d, ok := known[words["id"]]; ok {
 				d.id, d.words, d.backends = fmt.Sprint(words["id"]), words, backends
 				list = append(list, d)
@@ -60,7 +61,8 @@ func devicesOf(s Spec, l Layout, o Options) (list []plugDevice) {
 	return list
 }
 
-// plugParse gives QEMU's options the types that its monitor wants. first is the key that is left out.
+// parseQEMUOptions converts a command line option string to QMP arguments with the proper types.
+// impliedKey is the key of a value that is given without one.
 func plugParse(options, first string) plugObject {
 	words := plugObject{}
 	for option := range strings.SplitSeq(strings.ReplaceAll(options, ",,", "\x00"), ",") {
@@ -68,7 +70,7 @@ func plugParse(options, first string) plugObject {
 		switch {
 		case !ok:
 			words[first] = key
-		case strings.HasPrefix(key, "cache."): // QEMU's defaults
+		case strings.HasPrefix(key, "cache."): // these match QEMU's defaults
 		case key == "vhost" || key == "mq" || key == "queue_reset" || strings.Contains(key, "_uso"):
 			words[key] = value == "on"
 		case key == "num-queues" || key == "queues" || key == "vectors" || strings.HasSuffix(key, "-id"):

@@ -8,8 +8,8 @@ import (
 	"vmctl/vm/network"
 )
 
-// Limit has the limits of a spec hold, the rules of its cards and its balloon. Of what neither it
-// nor the spec before has, the host is not asked.
+// ApplyLimits applies the resource limits, NIC filter rules and balloon size of s to a running
+// machine. A limit that is set in neither s nor before is skipped, so the host need not support it.
 func Limit(ctx context.Context, m *Machine, before, s Spec) (err error) {
 	l, was := s.Limits, before.Limits
 	if l.CPU+was.CPU != 0 || l.CPUWeight+was.CPUWeight != 0 || l.Memory+was.Memory != 0 {
@@ -35,7 +35,8 @@ func Limit(ctx context.Context, m *Machine, before, s Spec) (err error) {
 	return errors.Join(err, Rule(before, s))
 }
 
-// Rule has the rules hold that differ between two specs of the same cards.
+// ApplyNICRules applies the filter rules of those bridge NICs whose rules differ between before and
+// s. NICs are matched by MAC address.
 func Rule(before, s Spec) (err error) {
 	for i, n := range s.NICs {
 		for _, was := range before.NICs {

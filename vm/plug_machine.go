@@ -13,13 +13,14 @@ import (
 	"vmctl/vm/network"
 )
 
-// ErrKept says that the guest does not let go of something.
+// ErrUnplugTimeout means that the guest did not release a device or memory in time.
 var ErrKept = errors.New("the guest does not let go")
 
-// patience is how long it has for that.
+// unplugTimeout is how long the guest has to release a device or memory.
 const patience = 20 * time.Second
 
-// PlugMachine is one that runs, and where its disks are. No checkpoint may be taken while its devices change.
+// Hotplugger adds devices to and removes devices from a running machine. DiskLayout and Replica
+// locate the disk files. No checkpoint may be taken during a change.
 type PlugMachine struct {
 	*Machine
 	Placed  Layout
@@ -30,12 +31,12 @@ func (m PlugMachine) do(ctx context.Context, command string, args plugObject) er
 	return m.Monitor().Execute(ctx, command, args, nil)
 }
 
-// devices are those of a spec as this QEMU takes them.
+// devices returns the devices of s with the options that suit this QEMU process.
 func (m PlugMachine) devices(s Spec) []plugDevice {
 	return devicesOf(s, m.Placed, Options{Replica: m.Replica, NoVhost: !m.HasVhost()})
 }
 
-// names are what QEMU has: devices and nodes of disks.
+// existingNames returns the set of device IDs and block node names in QEMU.
 func (m PlugMachine) names(ctx context.Context) (map[any]bool, error) {
 	var devices, nodes []plugObject
 	err := errors.Join(m.Monitor().Execute(ctx, "qom-list", plugObject{"path": "/machine/peripheral"}, &devices),
@@ -50,7 +51,8 @@ func (m PlugMachine) names(ctx context.Context) (map[any]bool, error) {
 	return has, err
 }
 
-// Lacks names the devices of its spec that the machine does not have.
+// MissingDevices returns the names of the removable devices that are in the machine's spec but not
+// in QEMU.
 func (m PlugMachine) Lacks(ctx context.Context) (lacks []string, err error) {
 	list := slices.DeleteFunc(m.devices(m.Spec()), func(d plugDevice) bool { return !d.removable })
 	if len(list) == 0 {
@@ -65,7 +67,7 @@ func (m PlugMachine) Lacks(ctx context.Context) (lacks []string, err error) {
 	return lacks, err
 }
 
-// Add gives the machine what it lacks of a spec, which is its own from then on.
+// Add makes s the machine's spec and hotplugs the devices of s that QEMU lacks.
 func (m PlugMachine) Add(ctx context.Context, s Spec) error {
 	m.Plugged(s)
 	has, err := m.names(ctx)
@@ -86,7 +88,7 @@ func (m PlugMachine) Add(ctx context.Context, s Spec) error {
 	return nil
 }
 
-// open makes the backends of a device. They are there if the guest has ejected it.
+// addBackends creates a device's backends. They already exist if the guest has ejected the device.
 func (m PlugMachine) open(ctx context.Context, d plugDevice, has map[any]bool) error {
 	if d.tap != "" {
 		err := network.Attach(d.tap, d.nic.Bridge, d.nic.MAC, d.queues)
@@ -114,7 +116,8 @@ func (m PlugMachine) open(ctx context.Context, d plugDevice, has map[any]bool) e
 	return nil
 }
 
-// Remove takes from the machine what another spec does not have, as far as the guest lets go of it.
+// Remove unplugs the devices that s does not have and shrinks the memory to s.Memory. It fails with
+// ErrUnplugTimeout if the guest does not cooperate.
 func (m PlugMachine) Remove(ctx context.Context, s Spec) error {
 	stays := m.devices(s)
 	for _, d := range slices.Backward(m.devices(m.Spec())) {
@@ -124,7 +127,7 @@ func (m PlugMachine) Remove(ctx context.Context, s Spec) error {
 		var asked time.Time
 		err := until(ctx, func() (bool, error) {
 			has, err := m.names(ctx)
-			if err == nil && has[d.id] && time.Since(asked) > patience/4 { // a guest that boots misses it
+			if err == nil && has[d.id] && time.Since(asked) > patience/4 { // repeat: a booting guest misses the request
 				if asked, err = time.Now(), m.do(ctx, "device_del", plugObject{"id": d.id}); err != nil && (strings.Contains(err.Error(), "already") || strings.Contains(err.Error(), "not found")) {
 					err = nil
 				}
@@ -160,16 +163,16 @@ func (m PlugMachine) Remove(ctx context.Context, s Spec) error {
 	}
 }
 
-// close removes the backends of a device that is gone.
+// removeBackends removes the backends of an unplugged device.
 func (m PlugMachine) close(ctx context.Context, d plugDevice) error {
 	if d.tap != "" {
-		_ = m.do(ctx, "netdev_del", plugObject{"id": d.words["netdev"]}) // it may never have been made
+		_ = m.do(ctx, "netdev_del", plugObject{"id": d.words["netdev"]}) // the netdev may never have been created
 		return errors.Join(Forget(ctx, m.Machine, d.tap), network.Remove(d.tap))
 	}
 	for _, node := range slices.Backward(d.backends) {
-		for _, name := range []any{node["node-name"], fmt.Sprint(node["node-name"], "b")} { // the second is of a disk that has moved
+		for _, name := range []any{node["node-name"], fmt.Sprint(node["node-name"], "b")} { // "b" is the suffix of alternateNodes
 			var last error
-			err := until(ctx, func() (bool, error) { // the device lets go a moment after it has left
+			err := until(ctx, func() (bool, error) { // the device releases its node shortly after the unplug
 				has, err := m.names(ctx)
 				if last = nil; has[name] {
 					last = m.do(ctx, "blockdev-del", plugObject{"node-name": name})

@@ -9,8 +9,8 @@ import (
 	"vmctl/vm/network"
 )
 
-// Equip gives a new guest what it has unless its user says otherwise: room for devices, and cards
-// that speak only in their own name.
+// WithCreationDefaults applies the defaults that only new guests get: hotplug support and MAC
+// anti-spoofing filters. Values set by the user are preserved.
 func Equip(s Spec) Spec {
 	s.Hotplug = cmp.Or(s.Hotplug, new(true))
 	s.NICs = slices.Clone(s.NICs)
@@ -20,7 +20,8 @@ func Equip(s Spec) Spec {
 	return s
 }
 
-// Filtered is Equip of a card.
+// WithDefaultFilter enables the MAC filter on a bridge or network NIC that has no filter setting,
+// if the host supports filtering.
 func Filtered(n NIC) NIC {
 	if n.Bridge+n.Network != "" && n.Filter == "" && network.CanFilter() {
 		n.Filter = network.FilterMAC
@@ -28,7 +29,8 @@ func Filtered(n NIC) NIC {
 	return n
 }
 
-// Spelled says where a guest lacks what Equip gives, so that another one can be made of its spec.
+// WithExplicitFilters sets Filter to "off" on unfiltered bridge NICs of a guest with hotplug, so
+// that a guest created from the returned spec does not get the default filter.
 func Spelled(s Spec) Spec {
 	s.NICs = slices.Clone(s.NICs)
 	for i, n := range s.NICs {
@@ -39,7 +41,9 @@ func Spelled(s Spec) Spec {
 	return s
 }
 
-// Inherit has cards that replace others keep their place, and their filter unless they say otherwise.
+// InheritNICSettings returns to with each replacement NIC inheriting the slot, removability and
+// filter of the NIC at the same index in from, unless it sets its own. Added NICs get the default
+// filter if the guest has hotplug.
 func Inherit(from, to Spec) Spec {
 	if reflect.DeepEqual(from.NICs, to.NICs) {
 		return to
@@ -60,7 +64,8 @@ func Inherit(from, to Spec) Spec {
 	return to
 }
 
-// SameFiles says whether two specs have the same disks, on whatever bus, and the same kernel.
+// SameFiles reports whether two specs have the same kernel, initrd and disks, ignoring the disks'
+// bus and removability.
 func SameFiles(a, b Spec) bool {
 	return a.Kernel == b.Kernel && a.Initrd == b.Initrd && slices.EqualFunc(a.Disks, b.Disks, func(a, b Disk) bool {
 		if !a.OnBoard() && !b.OnBoard() {
@@ -70,7 +75,8 @@ func SameFiles(a, b Spec) bool {
 	})
 }
 
-// edit removes the i-th of a list, if there is one, and adds more. The others keep their slots.
+// editSlotted removes the i-th element of list, unless i is -1, and appends more. Existing elements
+// keep their slots, and new ones without a slot get the lowest free slot.
 func edit[T any](list []T, slot func(*T) *int, i int, more ...T) (edited []T) {
 	var taken []int
 	for at, one := range slices.Concat(list, more) {
@@ -93,7 +99,7 @@ func edit[T any](list []T, slot func(*T) *int, i int, more ...T) (edited []T) {
 	return edited
 }
 
-// Disks is the spec without its i-th disk, unless that is -1, and with more.
+// EditDisks returns the spec without its i-th disk, unless i is -1, and with more appended.
 func Disks(s Spec, i int, more ...Disk) Spec {
 	if i >= 0 {
 		s.Boot = slices.DeleteFunc(slices.Clone(s.Boot), func(name string) bool { return name == s.Disks[i].Name })
@@ -102,7 +108,7 @@ func Disks(s Spec, i int, more ...Disk) Spec {
 	return s
 }
 
-// NICs is the same for cards.
+// EditNICs returns the spec without its i-th NIC, unless i is -1, and with more appended.
 func NICs(s Spec, i int, more ...NIC) Spec {
 	if i >= 0 {
 		s.CloudInit = s.CloudInit.WithoutCard(i)
@@ -111,7 +117,8 @@ func NICs(s Spec, i int, more ...NIC) Spec {
 	return s
 }
 
-// NeedsRestart says why a running machine cannot become another one; empty: it can.
+// RestartReason returns why a running guest cannot be changed from one spec to the other, or "" if
+// it can.
 func NeedsRestart(from, to Spec) string {
 	const again = "while it is stopped"
 	switch {

@@ -17,7 +17,8 @@ func plugRunning() Spec {
 	}
 }
 
-// TestDisksKeepTheirPlaces whatever comes and goes beside them: a peer starts the machine from its spec alone.
+// TestDisksKeepTheirSlots checks that a disk's slot survives adding and removing other disks. A
+// peer must be able to build the same machine from the spec alone.
 func TestDisksKeepTheirPlaces(t *testing.T) {
 	random, s, places := rand.New(rand.NewPCG(1, 2)), plugRunning(), map[string]int{"system": 0}
 	for n := range 500 {

@@ -52,7 +52,7 @@ func putRAM(t *testing.T, l Layout, size Size) {
 	}
 }
 
-// sectorCount is the count that the guest wrote to a raw disk.
+// sectorCount returns the counter value that the guest wrote to a raw disk.
 func sectorCount(t *testing.T, path string) uint64 {
 	t.Helper()
 	data, err := os.ReadFile(path)
@@ -71,8 +71,8 @@ var qemuCases = map[string]Spec{
 	"no disk":   {Kernel: "/k", RNG: new(bool), GuestAgent: new(bool), PVPanic: new(bool)},
 }
 
-// The state of a guest loads on a host that has only its raw replicas, the
-// guest counts on from where it was, writes to the replicas, and can reboot.
+// TestQEMUStateLoadsOnReplica checks that a device state loads on a host that has only raw
+// replicas. The guest must continue counting, write to the replicas and be able to reboot.
 func TestQEMUStateLoadsOnReplica(t *testing.T) {
 	h := realHost(t)
 	for name, s := range qemuCases {
@@ -94,7 +94,7 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 			awaitCount(t, here, 5)
 			checkBoot(t, s, serialLines(t, here))
 			source.execute("stop", nil)
-			// 74ae0454 hands QEMU a state with its annex.
+			// Release 74ae0454 passes the state to QEMU with the annex still in it.
 			blob, err := someAnnex.addTo(source.saveState())
 			if err != nil {
 				t.Fatal(err)
@@ -154,7 +154,8 @@ func checkBoot(t *testing.T, s Spec, lines []string) {
 	}
 }
 
-// Both monitors answer at once, and the largest guest fits on its bus.
+// TestQEMUTakesLargestGuest checks that the largest guest fits on its PCI bus and that both
+// monitors work concurrently.
 func TestQEMUTakesLargestGuest(t *testing.T) {
 	t.Parallel()
 	h := realHost(t)

@@ -18,10 +18,10 @@ import (
 	"time"
 )
 
-// These tests run the generated lines in real QEMU. The guests are the tiny
-// programs of testdata/boot, which count.
+// These tests run the generated command lines in a real QEMU. The guests are the tiny programs in
+// testdata/boot, which print a counter.
 
-const vmPatience = 60 * time.Second // the machine may be busy
+const vmPatience = 60 * time.Second // generous, as the test host may be busy
 
 func realHost(t *testing.T) Host {
 	t.Helper()
@@ -33,7 +33,7 @@ func realHost(t *testing.T) Host {
 	return h
 }
 
-// shortDir is a directory whose name leaves room for a socket's.
+// shortDir returns a temporary directory whose path is short enough for unix sockets.
 func shortDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "vm")
@@ -63,7 +63,7 @@ func mustRun(t *testing.T, name string, args ...string) {
 	}
 }
 
-// process is a QEMU started by a test, without a guard.
+// qemuProcess is a QEMU started by a test, without a guard.
 type process struct {
 	t      *testing.T
 	layout Layout
@@ -126,7 +126,7 @@ func (p *process) dial(path string) *textQMP {
 	}
 }
 
-// textQMP is the plainest QMP client: one command at a time, events skipped.
+// textQMP is a minimal QMP client that runs one command at a time and skips events.
 type textQMP struct {
 	conn  net.Conn
 	lines *bufio.Reader
@@ -205,7 +205,7 @@ func awaitTrue(t *testing.T, check func() error) {
 	}
 }
 
-// lines are the complete lines on the serial console so far.
+// serialLines returns the complete lines written to the serial console so far.
 func serialLines(t *testing.T, l Layout) []string {
 	t.Helper()
 	data, err := os.ReadFile(l.SerialLog())
@@ -216,8 +216,9 @@ func serialLines(t *testing.T, l Layout) []string {
 	return lines[:len(lines)-1]
 }
 
-// lastCount is the guest's latest count. A count follows the boot marker or another count; the
-// kernel prints the size of its initrd in the same format, after its command line.
+// lastCount returns the guest's latest counter value. A value counts only after the boot marker or
+// another value, because the kernel prints its initrd size in the same format after its command
+// line.
 func lastCount(t *testing.T, l Layout) uint64 {
 	lines := serialLines(t, l)
 	if len(lines) < 2 {
@@ -241,7 +242,7 @@ func awaitCount(t *testing.T, l Layout, n uint64) {
 	})
 }
 
-// saveState takes the device state of a stopped guest.
+// saveState returns the device state of a paused guest.
 func (p *process) saveState() []byte {
 	p.t.Helper()
 	path := filepath.Join(p.layout.State, "state")

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// still is how long a QEMU that is not to execute is watched.
+// idleObservation is how long a test watches a QEMU that must not execute.
 const still = time.Second
 
 // hmp runs a command of QEMU's human monitor.
@@ -25,8 +25,8 @@ func (p *process) hmp(command string) (text string) {
 	return text
 }
 
-// translated is how many blocks of guest code TCG has translated: it translates
-// before it executes, so that none means that not one instruction was.
+// translatedBlocks returns the number of guest code blocks that TCG has translated. TCG translates
+// before it executes, so zero proves that no instruction has run.
 func (p *process) translated() uint64 {
 	p.t.Helper()
 	for line := range strings.Lines(p.hmp("info jit")) {
@@ -42,7 +42,7 @@ func (p *process) translated() uint64 {
 	return 0
 }
 
-// vcpuTime is the processor time that the vCPU threads have used.
+// vcpuTime returns the CPU time used by the vCPU threads.
 func (p *process) vcpuTime() (used time.Duration) {
 	p.t.Helper()
 	var cpus []struct {
@@ -52,7 +52,7 @@ func (p *process) vcpuTime() (used time.Duration) {
 		p.t.Fatal(err)
 	}
 	for _, cpu := range cpus {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/schedstat", p.cmd.Process.Pid, cpu.Thread)) // ns used, ns waited, slices
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/schedstat", p.cmd.Process.Pid, cpu.Thread)) // run time in ns, wait time in ns, time slices
 		if err != nil {
 			p.t.Fatal(err)
 		}
@@ -65,7 +65,7 @@ func (p *process) vcpuTime() (used time.Duration) {
 	return used
 }
 
-// facts are what execution would change.
+// executionEvidence holds the values that executing guest code would change.
 type facts struct {
 	state, registers string
 	blocks           uint64
@@ -82,9 +82,9 @@ func (p *process) facts() facts {
 	return facts{p.state(), p.hmp("info registers -a"), p.translated(), sha256.Sum256(ram), strings.Join(serialLines(p.t, p.layout), "\n")}
 }
 
-// A QEMU that waits to take a guest executes nothing, before it was given the
-// guest's state and after, until it is told to go on. Its vCPU threads use
-// processor time meanwhile, to start and to load: that alone proves no execution.
+// TestQEMUWaitsWithoutExecuting checks that a standby QEMU executes no guest code, before or after
+// loading the state, until it is resumed. Its vCPU threads do use CPU time for startup and loading,
+// so CPU time alone is no evidence of execution.
 func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 	t.Parallel()
 	h := realHost(t)
@@ -122,7 +122,7 @@ func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 			t.Errorf("it is not where the guest was left: %d blocks translated, %s, left at %s", f.blocks, f.registers, left)
 		}
 	})
-	// What was looked at does show an execution.
+	// As a control, the same evidence must change once the guest runs.
 	loaded, count := target.facts(), lastCount(t, there)
 	before = target.vcpuTime()
 	target.execute("cont", nil)
@@ -134,7 +134,7 @@ func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 	}
 }
 
-// executedNothing watches for a while that a QEMU executes nothing.
+// assertNoExecution watches QEMU for idleObservation and fails the test if any guest code runs.
 func executedNothing(t *testing.T, p *process, state string, check func(facts)) {
 	t.Helper()
 	first, used := p.facts(), p.vcpuTime()

@@ -9,9 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// makeRAM makes the guest's memory: a sparse file of zeroes. A file that is
-// left over is unlinked, not emptied, for a QEMU that hangs in the kernel may
-// still have it mapped.
+// createRAMFile creates the guest's memory as a sparse file. A leftover file is unlinked rather
+// than truncated, because a QEMU that hangs in the kernel may still have it mapped.
 func makeRAM(path string, size Size) (err error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("make guest memory: %w", err)
@@ -19,8 +18,8 @@ func makeRAM(path string, size Size) (err error) {
 	if err := removeFile(path); err != nil {
 		return fmt.Errorf("make guest memory: %w", err)
 	}
-	// A guest that writes memory the file system has no room for dies at once
-	// with SIGBUS, so it is better not started.
+	// QEMU dies with SIGBUS when the guest touches a page that the file system has no space for, so
+	// refuse to start instead.
 	if free, err := freeSpace(filepath.Dir(path)); err != nil {
 		return fmt.Errorf("make guest memory: %w", err)
 	} else if free < size {
@@ -38,7 +37,8 @@ func makeRAM(path string, size Size) (err error) {
 	return file.Truncate(int64(size))
 }
 
-// checkRAM makes sure that the memory of a guest to be resumed is in place.
+// checkRAMFile verifies that the memory file of a guest to be resumed exists and has the right
+// size.
 func checkRAM(path string, size Size) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -58,7 +58,7 @@ func freeSpace(dir string) (Size, error) {
 	return Size(stat.Bavail) * Size(stat.Bsize), nil
 }
 
-// removeFile is os.Remove that takes an absent file for removed.
+// removeFile is like os.Remove but ignores a missing file.
 func removeFile(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err

@@ -5,26 +5,28 @@ import (
 	"time"
 )
 
-// Recovery says when and how a guest is started on this node or, after a
-// failure, on the peer. Names are those of guests of the cluster.
+// Recovery is the policy for starting a guest on this node and, after a failure, on the peer. Guest
+// names refer to other guests of the cluster.
 type Recovery struct {
-	// Action is what the peer does with the guest when its owner has failed.
+	// Action is what the peer does with the guest when the owner has failed.
 	Action string `yaml:"action,omitempty" json:"action" msgpack:"action,omitempty"`
-	// Priority orders starts: the higher one first.
+	// Priority orders starts, highest first.
 	Priority int `yaml:"priority,omitempty" json:"priority,omitempty" msgpack:"priority,omitempty"`
-	// After names the guests that run, here or on the peer, before this one starts.
+	// After names the guests that must be running, on either node, before this guest starts.
 	After []string `yaml:"after,omitempty" json:"after,omitempty" msgpack:"after,omitempty"`
-	// Attempts is how many starts in a row may fail before it is given up.
+	// Attempts is the number of consecutive failed starts after which the guest is no longer
+	// retried.
 	Attempts int `yaml:"attempts,omitempty" json:"attempts,omitempty" msgpack:"attempts,omitempty"`
-	// BackoffSeconds is the wait after the first failed start; it doubles with
-	// each further one.
+	// BackoffSeconds is the delay after the first failed start. It doubles with each further
+	// failure.
 	BackoffSeconds float64 `yaml:"backoff_seconds,omitempty" json:"backoff_seconds,omitempty" msgpack:"backoff_seconds,omitempty"`
 	Failback       string  `yaml:"failback,omitempty" json:"failback" msgpack:"failback,omitempty"`
-	// SettleSeconds is how long all must have been well before it goes home.
+	// SettleSeconds is how long everything must have been healthy before a failback.
 	SettleSeconds float64 `yaml:"settle_seconds,omitempty" json:"settle_seconds,omitempty" msgpack:"settle_seconds,omitempty"`
-	// Home is the node that the guest was made on or last placed on by its user.
+	// Home is the node on which the guest was created or to which the user last moved it.
 	Home string `yaml:"home,omitempty" json:"home,omitempty" msgpack:"home,omitempty"`
-	// Balancing moves no guest that is Pinned, and none to a host with one that it is ApartFrom.
+	// The balancer never moves a Pinned guest, and never moves a guest to a host that has one of
+	// the guests named in ApartFrom (anti-affinity).
 	Pinned    bool     `yaml:"pinned,omitempty" json:"pinned,omitempty" msgpack:"pinned,omitempty"`
 	ApartFrom []string `yaml:"apart_from,omitempty" json:"apart_from,omitempty" msgpack:"apart_from,omitempty"`
 }
@@ -42,13 +44,13 @@ const (
 	FailbackWhenSynced = "when-synced"
 )
 
-// Backoff is the wait after the first failed start.
+// Backoff returns the delay after the first failed start.
 func (r Recovery) Backoff() time.Duration { return seconds(r.BackoffSeconds) }
 
-// Settle is how long all must have been well before the guest goes home.
+// Settle returns how long everything must have been healthy before a failback.
 func (r Recovery) Settle() time.Duration { return seconds(r.SettleSeconds) }
 
-// Defaults answers what the user did not say.
+// Defaults returns the policy with all unset fields filled in.
 func (r Recovery) Defaults() Recovery {
 	r.Action = either(r.Action, RecoverResume)
 	r.Attempts = either(r.Attempts, defaultStarts)
@@ -61,7 +63,7 @@ func (r Recovery) Defaults() Recovery {
 	return r
 }
 
-// Bounds of a Recovery.
+// Limits of the Recovery fields.
 const (
 	maxPriority     = 1000
 	maxAfter        = 64
@@ -102,8 +104,8 @@ func (s Spec) checkRecovery(f *findings) {
 	s.checkAfter(f)
 }
 
-// checkAfter checks the names alone; whether such guests exist, and wait for
-// each other, is known to the cluster only.
+// checkAfter checks only the names in Recovery.After. Checking that the guests exist and form no
+// cycle needs the whole cluster.
 func (s Spec) checkAfter(f *findings) {
 	after := s.Recovery.After
 	if len(after) > maxAfter {

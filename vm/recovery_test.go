@@ -13,7 +13,7 @@ import (
 func TestRecoveryRefuses(t *testing.T) {
 	for _, test := range []struct {
 		change func(*Spec)
-		want   string // empty: accepted
+		want   string // empty if accepted
 	}{
 		{func(*Spec) {}, ""},
 		{func(s *Spec) { s.Recovery.Action = "reboot" }, `recovery action "reboot": use resume, restart or leave`},
@@ -51,7 +51,8 @@ func TestRecoveryDefaults(t *testing.T) {
 	}
 }
 
-// A list in a change replaces the one that is there, and no other field.
+// TestChangeOfRecovery checks that a list in a change replaces the existing list and leaves the
+// other fields alone.
 func TestChangeOfRecovery(t *testing.T) {
 	s := Spec{Name: "a", Recovery: Recovery{Priority: 3, After: []string{"db", "cache"}}}
 	for change, want := range map[string][]string{
@@ -67,8 +68,8 @@ func TestChangeOfRecovery(t *testing.T) {
 	}
 }
 
-// Device states carry a hash of the encoded spec: what a guest without a
-// recovery policy encodes to must stay as it was before there was one.
+// TestEmptyRecoveryIsNotEncoded checks that a spec without a recovery policy encodes as it did
+// before the field existed. Device states carry a hash of the encoded spec.
 func TestEmptyRecoveryIsNotEncoded(t *testing.T) {
 	data, err := msgpack.Marshal(Spec{Name: "a"})
 	if err != nil || bytes.Contains(data, []byte("recovery")) {

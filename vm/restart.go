@@ -5,17 +5,16 @@ import (
 	"time"
 )
 
-// maxBackoff bounds the wait before a restart.
+// maxBackoff caps the delay before a restart.
 const maxBackoff = 10 * time.Minute
 
-// Decide says whether a guest that ended is started again on this host, after
-// which wait, and why. history holds the times of earlier restarts. It is pure.
+// DecideRestart reports whether a guest that has exited should be restarted on this host, with the
+// delay and the reason. history holds the times of earlier restarts. It is a pure function.
 //
-// A guest that was told to stop stays stopped whatever the policy, and one
-// whose lease was taken away is no longer this host's to start. One that was
-// stopped at the end of its lease has not failed: it starts whatever the policy.
-// So does one that another program of this host has ended, such as the service
-// manager, but not without end.
+// Some exits override the policy. A guest stopped on request stays stopped, and a guest whose lease
+// was revoked may no longer start on this host. A guest killed at lease expiry has not failed and
+// always restarts. A guest terminated by another program, such as the service manager, also
+// restarts, but only a limited number of times.
 func Decide(policy Restart, history []time.Time, now time.Time, exit ExitReason) (restart bool, after time.Duration, reason string) {
 	switch {
 	case exit == ExitStopped:
@@ -50,7 +49,8 @@ func Decide(policy Restart, history []time.Time, now time.Time, exit ExitReason)
 	return true, after, fmt.Sprintf("%s: restart %d of %d within %v", exit, recent+1, policy.Attempts, window)
 }
 
-// Silence is how long a guest may show no sign of life before it has crashed; 0: for ever.
+// SilenceTimeout returns how long a guest may show no sign of life before it counts as crashed.
+// Zero disables the check.
 func (r Restart) Silence() time.Duration {
 	if r.OnCrash == "" || r.Policy == RestartNever {
 		return 0

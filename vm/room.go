@@ -7,11 +7,11 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Images are what the disks of a new guest begin with, by the disks' names.
+// SourceImages maps the disk names of a new guest to the images that provide their initial content.
 type Images map[string]disk.Image
 
-// FindImages looks at the images that the disks of a new guest are copied from, and at
-// the disks that exist.
+// FindImages inspects the images that a new guest's disks are copied from, and its existing disk
+// files.
 func FindImages(ctx context.Context, s Spec, h Host) (Images, error) {
 	tool, images := disk.Tool{Path: h.QEMUImg}, Images{}
 	for _, d := range s.Disks {
@@ -33,7 +33,8 @@ func FindImages(ctx context.Context, s Spec, h Host) (Images, error) {
 	return images, nil
 }
 
-// Warnings names every file that the disks read besides those that the user has named.
+// Warnings returns a warning for each file that an image refers to, such as a backing file, and
+// that is read although the user did not name it.
 func (i Images) Warnings(s Spec) (warnings []string) {
 	for _, d := range s.Disks {
 		for _, path := range i[d.Name].Chain {
@@ -43,8 +44,8 @@ func (i Images) Warnings(s Spec) (warnings []string) {
 	return warnings
 }
 
-// Possible is an error if the file system of a file takes none as large as one of the new
-// disks will be, however much room it has.
+// CheckFileSizes fails if a new disk would exceed the maximum file size of the file system that
+// holds file, regardless of free space.
 func (i Images) Possible(s Spec, file string) error {
 	for _, d := range s.Disks {
 		if d.Path != "" || d.Format == FormatQcow2 && !d.Preallocate {
@@ -57,21 +58,21 @@ func (i Images) Possible(s Spec, file string) error {
 	return nil
 }
 
-// Room is the space that disks take.
+// DiskSpace is the space that a guest's disks occupy, in bytes.
 type Room struct {
-	Now  int64 // bytes, when they are made
-	Full int64 // once the guest has written to all of them
+	Now  int64 // right after creation
+	Full int64 // once the disks are fully written
 }
 
-// Room says what the disks of a new guest take on this host, and on another one that has
-// a replica of them.
+// RequiredSpace returns the space that a new guest's disks need on this host and on the host of
+// their replica.
 func (i Images) Room(s Spec) (here, replica Room) {
 	for _, d := range s.Disks {
 		source := i[d.Name]
 		full := max(int64(d.Size), source.Size)
 		replica.Now, replica.Full = replica.Now+source.Data, replica.Full+full
 		switch {
-		case d.Path != "": // it takes its space already
+		case d.Path != "": // an existing file needs no new space
 		case d.Preallocate:
 			here.Now, here.Full = here.Now+full, here.Full+full
 		default:

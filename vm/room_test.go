@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestRoom: a disk counts with what is copied into it, and with what it may become.
+// TestRequiredSpace checks the initial and the full space requirement for each kind of disk.
 func TestRoom(t *testing.T) {
 	file := t.TempDir() + "/image.raw"
 	image, err := os.Create(file)

@@ -4,15 +4,15 @@ import (
 	"context"
 )
 
-// ErrScreenHidden: the memory of the guest's screen cannot be found at present.
+// ErrScreenHidden means that the guest's video memory cannot be located at the moment.
 var ErrScreenHidden = ErrHidden
 
-// screen brings the memory of the guest's screen into the memory file.
-type screen struct{ mirror *VideoMirror } // nil before the first time
+// screenCopier copies the guest's video memory into the memory file.
+type screen struct{ mirror *VideoMirror } // nil until first used
 
-// RefreshScreen makes the copy of the screen's memory, behind the guest's RAM in its
-// memory file ram, what that is. The guest must have a screen and stand still, and
-// nobody else refresh it. written hears the file offset of every page that has changed.
+// RefreshScreen updates the copy of the video memory that follows the guest's RAM in the memory
+// file ram. It calls written with the file offset of each changed page. The guest must have a
+// display and be paused, and calls must not overlap.
 func (m *Machine) RefreshScreen(ctx context.Context, ram string, written func(offset int64)) (err error) {
 	if m.screen.mirror == nil {
 		m.screen.mirror, err = VideoOpen(ctx, m.monitor, m.guard.PID(), videoDevice, ram, int64(m.Spec().RAM()), int64(m.Spec().VideoMemory()))

@@ -8,8 +8,8 @@ import (
 	"vmctl/vm/cloudinit"
 )
 
-// seedArguments are the disk from which cloud-init sets the guest up. It is the last one on the
-// bus, so that the others have the names that they have without it.
+// seedArguments returns the QEMU arguments of the cloud-init seed disk. It is the last disk on the
+// bus, so it does not change the other disks' names in the guest.
 func seedArguments(s Spec, l Layout) []string {
 	if s.CloudInit == nil {
 		return nil
@@ -20,8 +20,8 @@ func seedArguments(s Spec, l Layout) []string {
 	}
 }
 
-// WriteSeed writes that disk for a guest that has a QEMU here, or is about to have one. Under one
-// that runs it is exchanged: the guest finds the new one when it boots again.
+// WriteSeed writes the cloud-init seed disk of a guest that is running or about to start on this
+// host. The file is overwritten in place, so a running guest sees the new content at its next boot.
 func WriteSeed(s Spec, l Layout) (err error) {
 	if s.CloudInit == nil {
 		return nil
@@ -34,7 +34,8 @@ func WriteSeed(s Spec, l Layout) (err error) {
 	if err != nil {
 		return fmt.Errorf("write the disk for cloud-init: %w", err)
 	}
-	// With fs.protected_regular, as Debian has it, not even root opens a jail's file with O_CREATE.
+	// With fs.protected_regular, which Debian enables, not even root can open a file of the
+	// sandbox's user with O_CREATE.
 	file, err := os.OpenFile(l.Seed(), os.O_WRONLY, 0)
 	if errors.Is(err, os.ErrNotExist) {
 		file, err = os.OpenFile(l.Seed(), os.O_CREATE|os.O_WRONLY, 0o600)

@@ -6,14 +6,15 @@ import (
 	"strings"
 )
 
-// DiskNumber is what the i-th disk's place on its bus and its names in QEMU come of. It stays when
-// others come and go. NICNumber is the same of a card.
+// DiskNumber returns the number that determines the i-th disk's PCI slot and its names in QEMU. It
+// does not change when other disks are added or removed.
 func (s Spec) DiskNumber(i int) int { return either(s.Disks[i].Slot, i+1) - 1 }
 
-// NICNumber: see DiskNumber.
+// NICNumber is like DiskNumber for the i-th NIC.
 func (s Spec) NICNumber(i int) int { return either(s.NICs[i].Slot, i+1) - 1 }
 
-// DiskDevice is what QEMU throttles the i-th disk by; empty: it is on the board.
+// DiskThrottleID returns the device ID by which QEMU throttles the i-th disk, or "" for an internal
+// disk.
 func (s Spec) DiskDevice(i int) string {
 	switch id := fmt.Sprint("vd", s.DiskNumber(i)); {
 	case s.Disks[i].OnBoard():
@@ -32,13 +33,15 @@ func (s Spec) diskNumbers() (numbers []int) {
 	return numbers
 }
 
-// RAM is the memory of the machine. What of it is beyond Memory, a balloon takes from the guest.
+// RAM returns the size of the machine's RAM. The balloon withholds the part above Spec.Memory from
+// the guest.
 func (s Spec) RAM() Size { return max(s.Memory, s.MaxMemory) }
 
-// Plugs says whether disks and cards can come while the guest runs.
+// HasHotplug reports whether disks and NICs can be added while the guest runs.
 func (s Spec) Plugs() bool { return yes(s.Hotplug) }
 
-// plugged is a device that may be behind the bridge: the root bus of a q35 has no hotplug.
+// pciDevice returns the -device value of a PCI device. A removable device sits behind a PCI bridge,
+// because the q35 root bus does not support hotplug.
 func plugged(driver, id string, slot int, removable bool) string {
 	if removable {
 		return fmt.Sprintf("%s,id=%s,bus=plugs,addr=0x%x", driver, id, slot)
@@ -54,10 +57,10 @@ func smpArgument(s Spec) string {
 }
 
 func slotArguments(s Spec) (line []string) {
-	if s.Plugs() { // firmware leaves no addresses to an empty bridge unless that asks for them
+	if s.Plugs() { // the firmware assigns an empty bridge only the ranges it reserves
 		line = append(line, "-device", device("pci-bridge", "plugs", slotPlugs)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
 	}
-	if s.Plugs() && s.Firmware == FirmwareUEFI { // OVMF not even then: a device without ports keeps them
+	if s.Plugs() && s.Firmware == FirmwareUEFI { // OVMF ignores the reservation, so add a dummy device
 		line = append(line, "-device", plugged(deviceSerialBus, "keeper", 1, true)+",max_ports=1")
 	}
 	if s.MaxMemory != 0 {

@@ -8,8 +8,8 @@ import (
 	"vmctl/vm/network"
 )
 
-// Spec is what the user asked for, in the words of the command line and of the
-// spec file. A stored spec has gone through Defaults and Validate.
+// Spec is the configuration of a guest. Its field names are those of the command line and the spec
+// file. A stored spec has passed Defaults and Validate.
 type Spec struct {
 	Name    string `yaml:"name" json:"name" msgpack:"name"`
 	UUID    string `yaml:"uuid,omitempty" json:"uuid,omitempty" msgpack:"uuid,omitempty"`
@@ -24,34 +24,37 @@ type Spec struct {
 	Disks []Disk `yaml:"disks,omitempty" json:"disks,omitempty" msgpack:"disks,omitempty"`
 	NICs  []NIC  `yaml:"nics,omitempty" json:"nics,omitempty" msgpack:"nics,omitempty"`
 
-	// Kernel, Initrd and Append boot a kernel directly. The files are copied
-	// into the guest's directory when it is created, for the peer needs them too.
+	// Kernel, Initrd and Append configure direct kernel boot. The files are copied into the guest's
+	// directory at creation, because the peer needs them too.
 	Kernel string `yaml:"kernel,omitempty" json:"kernel,omitempty" msgpack:"kernel,omitempty"`
 	Initrd string `yaml:"initrd,omitempty" json:"initrd,omitempty" msgpack:"initrd,omitempty"`
 	Append string `yaml:"append,omitempty" json:"append,omitempty" msgpack:"append,omitempty"`
-	// CloudInit is what the guest is told when it boots; nil: it has no disk for that.
+	// CloudInit is the content of the cloud-init seed disk. If it is nil, the guest has no seed
+	// disk.
 	CloudInit *cloudinit.CloudInit `yaml:"cloud_init,omitempty" json:"cloud_init,omitempty" msgpack:"cloud_init,omitempty"`
-	// Display is the guest's screen: none, or vnc.
+	// Display is "none" or "vnc".
 	Display string `yaml:"display,omitempty" json:"display,omitempty" msgpack:"display,omitempty"`
 
-	// OS chooses the defaults of the hardware. It and Firmware are empty for the usual: linux, bios.
+	// OS selects the hardware defaults. OS and Firmware are empty for the default values, linux and
+	// bios.
 	OS         string  `yaml:"os,omitempty" json:"os,omitempty" msgpack:"os,omitempty"`
 	Firmware   string  `yaml:"firmware,omitempty" json:"firmware,omitempty" msgpack:"firmware,omitempty"`
 	SecureBoot *bool   `yaml:"secure_boot,omitempty" json:"secure_boot,omitempty" msgpack:"secure_boot,omitempty"`
 	TPM        *bool   `yaml:"tpm,omitempty" json:"tpm,omitempty" msgpack:"tpm,omitempty"`
 	Tablet     *bool   `yaml:"tablet,omitempty" json:"tablet,omitempty" msgpack:"tablet,omitempty"`
 	CDROMs     []Drive `yaml:"cdroms,omitempty" json:"cdroms,omitempty" msgpack:"cdroms,omitempty"`
-	// Boot names what is tried first: disks, and "cdrom".
+	// Boot lists the boot devices to try first: disk names, and "cdrom".
 	Boot []string `yaml:"boot,omitempty" json:"boot,omitempty" msgpack:"boot,omitempty"`
 
-	// Hotplug, MaxCPUs and MaxMemory leave room for what is added while the guest runs.
+	// Hotplug, MaxCPUs and MaxMemory allow disks and NICs, vCPUs and memory to be added while the
+	// guest runs.
 	Hotplug   *bool  `yaml:"hotplug,omitempty" json:"hotplug,omitempty" msgpack:"hotplug,omitempty"`
 	MaxCPUs   int    `yaml:"max_cpus,omitempty" json:"max_cpus,omitempty" msgpack:"max_cpus,omitempty"`
 	MaxMemory Size   `yaml:"max_memory,omitempty" json:"max_memory,omitempty" msgpack:"max_memory,omitempty"`
 	Limits    Limits `yaml:"limits,omitempty" json:"limits,omitzero" msgpack:"limits,omitempty"`
 
 	// Queues is the number of queues of each virtio disk, and of queue pairs of each NIC with
-	// vhost-net; 0 is one. Vhost is for virtio NICs on bridges.
+	// vhost-net; 0 means one. Vhost enables vhost-net for virtio NICs on bridges.
 	Queues int   `yaml:"queues,omitempty" json:"queues,omitempty" msgpack:"queues,omitempty"`
 	Vhost  *bool `yaml:"vhost,omitempty" json:"vhost,omitempty" msgpack:"vhost,omitempty"`
 
@@ -59,88 +62,90 @@ type Spec struct {
 	Restart    Restart    `yaml:"restart,omitempty" json:"restart" msgpack:"restart"`
 	// Isolation is what happens to the guest when this host loses the lease.
 	Isolation string `yaml:"isolation,omitempty" json:"isolation,omitempty" msgpack:"isolation,omitempty"`
-	// Recovery is left out of the encoding while empty, as older agents have it.
+	// Recovery is omitted from the encoding while empty, so that the encoding matches that of older
+	// agents.
 	Recovery  Recovery `yaml:"recovery,omitempty" json:"recovery" msgpack:"recovery,omitempty"`
 	Autostart bool     `yaml:"autostart,omitempty" json:"autostart" msgpack:"autostart"`
-	// Standby is whether a QEMU waits on the peer to take the guest; nil: it does.
+	// Standby selects whether a QEMU is started in advance on the peer for a fast failover. nil
+	// means true.
 	Standby *bool `yaml:"standby,omitempty" json:"standby,omitempty" msgpack:"standby,omitempty"`
 
-	// PVPanic, RNG and GuestAgent are on unless switched off; nil means the
-	// user did not say.
+	// PVPanic, RNG and GuestAgent are enabled by default. nil means that the user has not set them.
 	PVPanic    *bool `yaml:"pvpanic,omitempty" json:"pvpanic,omitempty" msgpack:"pvpanic,omitempty"`
 	RNG        *bool `yaml:"rng,omitempty" json:"rng,omitempty" msgpack:"rng,omitempty"`
 	GuestAgent *bool `yaml:"guest_agent,omitempty" json:"guest_agent,omitempty" msgpack:"guest_agent,omitempty"`
 }
 
-// Disk is one virtual disk. It is created empty from Size, or copied from
-// Image, or is the existing file Path, which stays where it is and is never
-// removed.
+// Disk is a virtual disk. It is created empty with Size, or copied from Image, or is the existing
+// file Path, which is used in place and never removed.
 type Disk struct {
 	Name   string `yaml:"name,omitempty" json:"name,omitempty" msgpack:"name,omitempty"`
 	Size   Size   `yaml:"size,omitempty" json:"size,omitempty" msgpack:"size,omitempty"`
 	Format string `yaml:"format,omitempty" json:"format,omitempty" msgpack:"format,omitempty"`
 	Image  string `yaml:"image,omitempty" json:"image,omitempty" msgpack:"image,omitempty"`
 	Path   string `yaml:"path,omitempty" json:"path,omitempty" msgpack:"path,omitempty"`
-	// Preallocate takes the whole space at once, and keeps it: what the guest
-	// discards is not given back.
+	// Preallocate allocates the full size at creation and ignores the guest's discards.
 	Preallocate bool `yaml:"preallocate,omitempty" json:"preallocate,omitempty" msgpack:"preallocate,omitempty"`
-	// Bus is how the guest has it; empty: virtio.
+	// Bus is the bus that the disk is attached to. Empty means virtio.
 	Bus string `yaml:"bus,omitempty" json:"bus,omitempty" msgpack:"bus,omitempty"`
-	// Removable: it can be taken from the running guest. Slot is its place, from 1; 0: as in the list.
+	// Removable allows the disk to be unplugged from the running guest. Slot is its position on the
+	// bus, counted from 1; 0 means its position in the list.
 	Removable bool `yaml:"removable,omitempty" json:"removable,omitempty" msgpack:"removable,omitempty"`
 	Slot      int  `yaml:"slot,omitempty" json:"slot,omitempty" msgpack:"slot,omitempty"`
 }
 
-// NIC is one network card.
+// NIC is a virtual network interface.
 type NIC struct {
 	Type   string `yaml:"type,omitempty" json:"type,omitempty" msgpack:"type,omitempty"`
 	Bridge string `yaml:"bridge,omitempty" json:"bridge,omitempty" msgpack:"bridge,omitempty"`
 	Tap    string `yaml:"tap,omitempty" json:"tap,omitempty" msgpack:"tap,omitempty"`
 	MAC    string `yaml:"mac,omitempty" json:"mac,omitempty" msgpack:"mac,omitempty"`
-	// Forward lists ports of the host that lead into a guest on a user
-	// network, as "tcp:127.0.0.1:8080:80".
+	// Forward lists the host ports that are forwarded to a guest with user networking, as
+	// "tcp:127.0.0.1:8080:80".
 	Forward []string `yaml:"forward,omitempty" json:"forward,omitempty" msgpack:"forward,omitempty"`
-	// Model is the card that the guest sees; empty: virtio.
+	// Model is the emulated device. Empty means virtio.
 	Model string `yaml:"model,omitempty" json:"model,omitempty" msgpack:"model,omitempty"`
-	// Network is one between guests alone. Its Bridge is made by vmctl.
+	// Network names a private network between guests. vmctl creates its Bridge.
 	Network string `yaml:"network,omitempty" json:"network,omitempty" msgpack:"network,omitempty"`
-	// VLAN, Filter and IP say what may pass; see network.Rules.
+	// VLAN, Filter and IP restrict the NIC's traffic; see network.Rules.
 	VLAN   int      `yaml:"vlan,omitempty" json:"vlan,omitempty" msgpack:"vlan,omitempty"`
 	Filter string   `yaml:"filter,omitempty" json:"filter,omitempty" msgpack:"filter,omitempty"`
 	IP     []string `yaml:"ip,omitempty" json:"ip,omitempty" msgpack:"ip,omitempty"`
-	// Removable and Slot are as those of a Disk.
+	// Removable and Slot have the same meaning as in Disk.
 	Removable bool `yaml:"removable,omitempty" json:"removable,omitempty" msgpack:"removable,omitempty"`
 	Slot      int  `yaml:"slot,omitempty" json:"slot,omitempty" msgpack:"slot,omitempty"`
 }
 
-// Rules are what may pass the card's tap.
+// Rules returns the traffic rules for the NIC's tap.
 func (n NIC) Rules() network.Rules {
 	return network.Rules{MAC: n.MAC, VLAN: n.VLAN, Filter: n.Filter, IP: n.IP}
 }
 
-// Protection says what the peer must be able to do when this host dies.
+// Protection configures replication, and with it what the peer can recover when this host fails.
 type Protection struct {
 	Level string `yaml:"level,omitempty" json:"level" msgpack:"level"`
 	// IntervalSeconds is the time between two checkpoints.
 	IntervalSeconds float64 `yaml:"interval_seconds,omitempty" json:"interval_seconds,omitempty" msgpack:"interval_seconds,omitempty"`
-	// ResyncRate bounds how many bytes of its disks a second are compared with, and
-	// sent to, a replica that is made whole; 0: no bound.
+	// ResyncRate limits the bytes per second that a resync compares with and sends to the replica.
+	// 0 means no limit.
 	ResyncRate Size `yaml:"resync_rate,omitempty" json:"resync_rate,omitempty" msgpack:"resync_rate,omitempty"`
 	// HotSet limits the activity log: how much of the disks a resync compares after a crash.
 	HotSet Size `yaml:"hot_set,omitempty" json:"hot_set,omitempty" msgpack:"hot_set,omitempty"`
-	// LatencySeconds is how long what the guest sends may be held, in the middle; with ProtectFT.
+	// LatencySeconds is the target for the median delay of output buffering. It applies to
+	// ProtectFT.
 	LatencySeconds float64 `yaml:"latency_seconds,omitempty" json:"latency_seconds,omitempty" msgpack:"latency_seconds,omitempty"`
-	// MaxSlowdown is for how much of its time, in percent, the guest may stand still for that;
-	// 0: a quarter, or more of a guest that mostly waits.
+	// MaxSlowdown is the percentage of time for which the guest may be paused to meet that target.
+	// 0 means 25 percent, or more for a mostly idle guest.
 	MaxSlowdown float64 `yaml:"max_slowdown,omitempty" json:"max_slowdown,omitempty" msgpack:"max_slowdown,omitempty"`
-	// Degraded says what becomes of it while there is no peer; with ProtectFT.
+	// Degraded selects what happens to the guest's output while the peer is unavailable. It applies
+	// to ProtectFT.
 	Degraded string `yaml:"degraded,omitempty" json:"degraded,omitempty" msgpack:"degraded,omitempty"`
 }
 
-// Resumes says whether the peer continues the guest, with its memory.
+// Resumes reports whether a failover resumes the guest from a checkpoint, with its memory.
 func (p Protection) Resumes() bool { return p.Level == ProtectResume || p.Level == ProtectFT }
 
-// Latency is how long what the guest sends may be held.
+// Latency returns the target delay of output buffering.
 func (p Protection) Latency() time.Duration {
 	return time.Duration(either(p.LatencySeconds, defaultLatency) * float64(time.Second))
 }
@@ -148,31 +153,32 @@ func (p Protection) Latency() time.Duration {
 // HotSetLimit returns the limit of the activity log in bytes.
 func (p Protection) HotSetLimit() int64 { return int64(either(p.HotSet, 4*GiB)) }
 
-// Interval is the time between two checkpoints.
+// Interval returns the time between two checkpoints.
 func (p Protection) Interval() time.Duration {
 	return time.Duration(p.IntervalSeconds * float64(time.Second))
 }
 
-// Restart says whether a guest that ended is started again on this host.
+// Restart is the policy for restarting a guest on this host after it has exited.
 type Restart struct {
 	Policy string `yaml:"policy,omitempty" json:"policy" msgpack:"policy"`
-	// Attempts is how many restarts may happen within WindowSeconds.
+	// Attempts is the maximum number of restarts within WindowSeconds.
 	Attempts      int     `yaml:"attempts,omitempty" json:"attempts,omitempty" msgpack:"attempts,omitempty"`
 	WindowSeconds float64 `yaml:"window_seconds,omitempty" json:"window_seconds,omitempty" msgpack:"window_seconds,omitempty"`
-	// BackoffSeconds is the wait before the first restart; it doubles with
-	// each further one in the window.
+	// BackoffSeconds is the delay before the first restart. It doubles with each further restart in
+	// the window.
 	BackoffSeconds float64 `yaml:"backoff_seconds,omitempty" json:"backoff_seconds,omitempty" msgpack:"backoff_seconds,omitempty"`
-	// OnCrash is where a guest starts again that has crashed; empty: CrashRestart.
+	// OnCrash selects the state from which a crashed guest restarts. Empty means CrashRestart.
 	OnCrash string `yaml:"on_crash,omitempty" json:"on_crash,omitempty" msgpack:"on_crash,omitempty"`
-	// SilenceSeconds is how long a guest with OnCrash may show no sign of life.
+	// SilenceSeconds is how long a guest may show no sign of life before it counts as crashed. It
+	// needs OnCrash.
 	SilenceSeconds float64 `yaml:"silence_seconds,omitempty" json:"silence_seconds,omitempty" msgpack:"silence_seconds,omitempty"`
 }
 
 // Values of Restart.OnCrash.
 const (
-	CrashRestart  = "restart"  // it boots
-	CrashResume   = "resume"   // from its last checkpoint, on the peer, which has that
-	CrashSnapshot = "snapshot" // from its last snapshot that has its memory
+	CrashRestart  = "restart"  // boot the guest
+	CrashResume   = "resume"   // resume on the peer from the last checkpoint
+	CrashSnapshot = "snapshot" // restore the last snapshot that includes memory
 )
 
 // Values of Spec.Accel.
@@ -200,19 +206,19 @@ const (
 	ProtectNone    = "none"
 	ProtectRestart = "restart"
 	ProtectResume  = "resume"
-	ProtectFT      = "ft" // and what it has sent is never taken back
+	ProtectFT      = "ft" // resume, plus output buffering
 )
 
 // Values of Protection.Degraded.
 const (
-	DegradedRun  = "run"  // it leaves at once
-	DegradedHold = "hold" // nothing leaves that could be taken back
+	DegradedRun  = "run"  // send output unbuffered
+	DegradedHold = "hold" // block output that a failover could roll back
 )
 
 // Values of Spec.Isolation.
 const (
-	IsolationFreeze = string(guard.Freeze) // it goes on where it was when the lease is back
-	IsolationStop   = string(guard.Stop)   // QEMU is killed, and the guest booted when the lease is back
+	IsolationFreeze = string(guard.Freeze) // freeze the guest until the lease returns
+	IsolationStop   = string(guard.Stop)   // kill QEMU, and boot the guest when the lease returns
 )
 
 // Values of Restart.Policy.
@@ -222,33 +228,33 @@ const (
 	RestartAlways    = "always"
 )
 
-// Bounds of what the fixed PCI addresses leave room for.
+// Device limits. The fixed PCI addresses determine maxDisks and maxNICs.
 const (
 	maxDisks = 12
 	maxNICs  = 8
 	maxCPUs  = 255
 )
 
-// on reads a switch that is on unless the user said otherwise.
+// isTrueOrUnset returns the value of an optional flag that defaults to true.
 func on(b *bool) bool { return b == nil || *b }
 
-// Use is what a guest takes from its host.
+// ResourceUse is the amount of host resources that a guest needs.
 type Use struct {
-	Memory Size // bytes, guest RAM and QEMU's own
-	Files  Size // of it, what is in a file of the host's tmpfs
+	Memory Size // guest RAM plus QEMU's overhead
+	Files  Size // the part of Memory that is a file on tmpfs
 	CPUs   int
 }
 
-// QEMU's own memory: measured at about 55 MB for a small guest, plus page
-// tables and I/O buffers; under TCG the translated code comes on top.
+// QEMU's own memory. A small guest was measured at about 55 MB, plus page tables and I/O buffers.
+// TCG adds its translation cache.
 const (
 	overhead     = 128 * MiB
 	translations = 256 * MiB
 )
 
-// ResourceUse says what the guest takes from the host at most. The RAM counts
-// in full although its file is sparse, for the guest may write all of it. The
-// screen's memory counts twice: QEMU has it, and the memory file a copy.
+// ResourceUse returns the maximum host resources that the guest uses. RAM counts in full although
+// its file is sparse, because the guest may write all of it. Video memory counts twice: once in
+// QEMU and once in the memory file.
 func (s Spec) ResourceUse() Use {
 	memory := s.MemoryFile().Add(s.VideoMemory()).Add(overhead).Add(s.RAM() / 256)
 	if s.Accel != AccelKVM {

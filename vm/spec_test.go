@@ -110,8 +110,8 @@ func TestParseSpecRefuses(t *testing.T) {
 	}
 }
 
-// TestWaysToWrite: numbers in quotes, times with units and every word for a switch are
-// read.
+// TestAlternativeSyntax checks that quoted numbers, durations with units and alternative boolean
+// spellings are accepted.
 func TestWaysToWrite(t *testing.T) {
 	s, err := ParseSpec([]byte(`{name: a, cpus: "2", memory: 67108864, autostart: on, rng: "no", protection: {interval_seconds: 250ms}, restart: {window_seconds: 7d, backoff_seconds: "2"}}`))
 	off := false
@@ -162,7 +162,8 @@ func TestSpecRoundTrip(t *testing.T) {
 	}
 }
 
-// The words of the three forms are the same, or users would learn two.
+// TestTagsAgree checks that YAML, JSON and msgpack use the same field names, so that users need to
+// learn only one set.
 func TestTagsAgree(t *testing.T) {
 	for _, value := range []any{Spec{}, Disk{}, NIC{}, Protection{}, Restart{}, Recovery{}} {
 		typ := reflect.TypeOf(value)
@@ -242,7 +243,7 @@ func FuzzParseSpec(f *testing.F) {
 		if s.check(testHost()) != nil {
 			return
 		}
-		// What is accepted becomes exactly one argument per argument.
+		// An accepted spec must not put a NUL or a newline into any argument.
 		for _, argument := range Cmdline(s, NewLayout("/s", "/r", "/m", s.UUID), testHost(), Options{}) {
 			if strings.ContainsRune(argument, 0) || strings.ContainsRune(argument, '\n') {
 				t.Errorf("argument %q", argument)

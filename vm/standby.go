@@ -1,8 +1,8 @@
 package vm
 
-// NoStandby says why no QEMU waits on the peer to take this guest, "" if one does.
-// A waiting QEMU has a user network's ports and a user's tap open already: that
-// would take connections, or keep packets, long before the guest is there.
+// NoStandbyReason returns why the guest gets no standby QEMU on the peer, or "" if it gets one. A
+// standby would open forwarded ports and user-supplied taps in advance, and so accept connections
+// or queue packets long before the guest arrives.
 func (s Spec) NoStandby() string {
 	switch {
 	case !s.Protection.Resumes():

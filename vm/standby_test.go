@@ -33,8 +33,9 @@ func TestNoStandby(t *testing.T) {
 	}
 }
 
-// TestOffline: a guest's card takes its place on the bridge while its QEMU waits. Where QEMU
-// loads the devices before the guest is given away it must not tell the network so.
+// TestDisconnectedLinkState checks that a standby's tap is already active on its bridge while QEMU
+// waits. With post-copy the link must be down instead, because QEMU loads the devices before the
+// switchover and would announce the guest too early.
 func TestOffline(t *testing.T) {
 	for ahead, want := range map[bool]network.Link{false: network.Ready, true: network.Down} {
 		p, n := testPlatform()

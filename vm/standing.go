@@ -8,36 +8,35 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// What follows is for whoever takes the guest at one instant, and says so by
-// Exclusive: the guard is told before the guest stands still, and after it goes on.
+// The methods in this file serve point-in-time captures. The caller runs inside Exclusive, and
+// notifies the guard before it pauses the guest and after it resumes the guest.
 
-// Doing is QEMU's word for what the guest does. Unlike RunState it fails when the
-// machine is gone.
+// QueryStatus returns QEMU's run state. Unlike RunState, it fails if QEMU has exited.
 func (m *Machine) Doing(ctx context.Context) (string, error) {
 	status, err := qmp.QueryStatus(ctx, m.monitor)
 	return status.Status, err
 }
 
-// StandStill stops the guest's processors and flushes its disks.
+// StopCPUs pauses the guest and flushes its disks. Unlike Pause, it does not take the Exclusive
+// lock.
 func (m *Machine) StandStill(ctx context.Context) error { return qmp.Stop(ctx, m.monitor) }
 
-// Continue lets a guest that stands still go on.
+// Continue resumes a paused guest. Unlike Unpause, it does not take the Exclusive lock.
 func (m *Machine) Continue(ctx context.Context) error { return qmp.Cont(ctx, m.monitor) }
 
-// BeginPause tells the guard that the guest is about to stand still. After bound the
-// guard continues it.
+// BeginPause notifies the guard that the guest is about to be paused. The guard resumes the guest
+// itself after timeout.
 func (m *Machine) BeginPause(ctx context.Context, id uint64, bound time.Duration) error {
 	return m.guard.BeginPause(ctx, id, bound)
 }
 
-// EndPause tells the guard that the guest goes on; ended: the guard had continued it
-// before.
+// EndPause notifies the guard that the pause is over. expired reports whether the guard had already
+// resumed the guest.
 func (m *Machine) EndPause(ctx context.Context, id uint64) (ended bool, err error) {
 	return m.guard.EndPause(ctx, id)
 }
 
-// EndLeftPause continues a guest that an earlier agent has begun a pause of, and has
-// not continued; the guard knows.
+// EndStalePause resumes the guest if the guard still records a pause that an earlier agent began.
 func (m *Machine) EndLeftPause(ctx context.Context) error {
 	status, err := m.guard.Status(ctx)
 	if err != nil || status.Pause == 0 {
@@ -49,12 +48,12 @@ func (m *Machine) EndLeftPause(ctx context.Context) error {
 	return m.Continue(ctx)
 }
 
-// WatchStops tells how long the guest has stood still, each time that it goes on,
-// for whatever reason. It ends with ctx or the monitor.
+// WatchPauses calls onResume with the length of each pause, whatever its cause. It returns when ctx
+// ends or the monitor closes.
 func (m *Machine) WatchStops(ctx context.Context, stood func(time.Duration)) {
 	events, cancel := m.monitor.Events()
 	defer cancel()
-	if now, err := m.RunState(ctx); err == nil && now != StateRunning { // adopted or resumed while paused
+	if now, err := m.RunState(ctx); err == nil && now != StateRunning { // adopted or loaded while paused
 		m.pausedAt.Store(new(time.Now()))
 	}
 	for {
@@ -76,7 +75,8 @@ func (m *Machine) WatchStops(ctx context.Context, stood func(time.Duration)) {
 	}
 }
 
-// PausedFor returns how long the present pause has lasted, while WatchStops runs.
+// PausedFor returns how long the current pause has lasted, or 0 if the guest is running. It needs
+// WatchPauses to be running.
 func (m *Machine) PausedFor() time.Duration {
 	if stopped := m.pausedAt.Load(); stopped != nil {
 		return max(0, time.Since(*stopped))
@@ -84,10 +84,10 @@ func (m *Machine) PausedFor() time.Duration {
 	return 0
 }
 
-// dyingBound is how long a QEMU may take from closing its monitor to its end.
+// exitAfterCloseTimeout is how long QEMU may take to exit after closing its monitor.
 const dyingBound = time.Second
 
-// Dying says whether an error came of a QEMU that is gone, or goes now.
+// IsExitError reports whether err was caused by QEMU exiting. It may wait briefly for the exit.
 func (m *Machine) Dying(ctx context.Context, err error) bool {
 	if !errors.Is(err, qmp.ErrClosed) {
 		return false

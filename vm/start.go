@@ -16,35 +16,37 @@ import (
 	"vmctl/vm/uffd"
 )
 
-// comeUp bounds how long QEMU may take until its monitor answers.
+// monitorStartTimeout is how long a new QEMU may take to answer on its monitor.
 const comeUp = 30 * time.Second
 
-// Request is one start of a guest.
+// StartRequest holds the parameters of Start.
 type Request struct {
-	Spec    Spec // complete and valid
+	Spec    Spec // must be complete and valid
 	Layout  Layout
 	Host    Host
 	Options Options
-	// UsedDisks are the disk files of all other guests of this host (Files).
+	// UsedDisks lists the disk files of all other guests on this host; see DiskPaths.
 	UsedDisks []string
-	// Epoch and DeadlineNS (CLOCK_BOOTTIME ns) are the lease it starts under.
+	// Epoch and DeadlineNS (CLOCK_BOOTTIME, in nanoseconds) describe the lease under which the
+	// guest starts.
 	Epoch      uint64
 	DeadlineNS int64
-	// Renewed, if set, returns that lease's present deadline, or 0. The preparations for a start may outlast the first one.
+	// CurrentDeadline, if set, returns the current deadline of that lease, or 0. Preparing a start
+	// may take longer than DeadlineNS allows.
 	Renewed func() int64
 	Limits  guard.Limits
-	// Guarded, if set, is called as soon as there is a guard, which has a lease to
-	// keep: QEMU may take longer to come up than that lasts.
+	// OnGuardStarted, if set, is called as soon as the guard is running, so that the caller can
+	// renew the lease. QEMU may take longer to start than the lease lasts.
 	Guarded func(Guard)
-	// Tracked, if set, has QEMU record every write to the disks in a dirty bitmap. It is called
-	// before the guest can write, unless QEMU waits for a state.
+	// OnWritesTracked, if set, makes QEMU record all disk writes in dirty bitmaps. It is called
+	// before the guest can write, except with Options.Incoming.
 	Tracked func() error
 }
 
-// Start runs a guest that Create made, or with Options.Incoming a QEMU that
-// waits for its state. It returns when QEMU's monitor answers. On failure
-// nothing is left of the attempt; the error is an errLaunch with QEMU's own
-// message if QEMU refused, ErrRunning if the guest runs already.
+// Start boots a guest made by Create or, with Options.Incoming, starts a QEMU that waits for a
+// device state. It returns once the monitor answers. A failed start leaves nothing behind. The
+// error wraps ErrRunning if the guest is already running, and includes QEMU's message if QEMU
+// refused to start.
 func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 	var undo undoList
 	defer func() {
@@ -87,14 +89,15 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 	}
 	if r.Options.Offline {
 		link := network.Ready
-		if r.Options.Ahead { // its QEMU tells the network of the guest before that is here
+		if r.Options.Ahead { // QEMU announces the guest before the switchover
 			link = network.Down
 		}
 		if err := setLinks(p.Network, r.Spec, link); err != nil {
 			return nil, err
 		}
 	}
-	// For synchronous tracking QEMU briefly holds /dev/userfaultfd, and no guest code runs until then.
+	// The guest starts paused if tracking must be set up first. In particular, no guest code may
+	// run while QEMU holds /dev/userfaultfd for synchronous tracking.
 	tracking := p.trackingMode()
 	tracked := r.Tracked != nil && len(r.Spec.Disks) > 0
 	held := (tracking == uffd.Sync || tracked) && !r.Options.Paused && !r.Options.Incoming
@@ -115,7 +118,7 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 	}
 	undo.add(func() error {
 		if err := endNow(warden); err != nil {
-			return err // whoever keeps its lease still needs it
+			return err // leave the connection open for lease renewals
 		}
 		return warden.Close()
 	})
@@ -137,7 +140,7 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 	} else {
 		err = m.join(ctx, monitor)
 	}
-	if errors.Is(err, context.DeadlineExceeded) { // this QEMU is ended here: nobody has to see to it
+	if errors.Is(err, context.DeadlineExceeded) { // drop the advice to kill QEMU, which undo does
 		err = fmt.Errorf("its monitor did not answer in time: %w", context.DeadlineExceeded)
 	}
 	if err != nil {
@@ -146,9 +149,9 @@ func Start(ctx context.Context, p Platform, r Request) (_ *Machine, err error) {
 	return m, nil
 }
 
-// Adopt takes over a machine that was found, after a restart of the agent. The
-// caller keeps the guard's lease; a frozen guest does not answer. The error is an
-// ErrStopped that says how, if the guest has ended.
+// Adopt connects a Machine from NewMachine to its QEMU after an agent restart. The caller must keep
+// renewing the lease, because a frozen QEMU does not answer. If QEMU has exited, the error wraps
+// ErrStopped and describes the exit.
 func (m *Machine) Adopt(ctx context.Context) (err error) {
 	defer func() {
 		if err != nil {
@@ -176,7 +179,7 @@ func checkStart(r Request) error {
 	if info, err := os.Stat(r.Layout.State); err != nil || !info.IsDir() {
 		return fmt.Errorf("%w: it has no directory %s", ErrNotFound, r.Layout.State)
 	}
-	if !r.Options.Incoming { // a state is not kept waiting for lists
+	if !r.Options.Incoming { // do not delay a failover or migration by probing QEMU
 		var lacking findings
 		r.Spec.checkOffer(&lacking, r.Host.offer(), "on this host")
 		if len(lacking) > 0 {
@@ -191,12 +194,12 @@ func checkStart(r Request) error {
 	return checkConflicts(r.Spec, r.Layout, r.Options, r.UsedDisks)
 }
 
-// guardEnds is how long a guard may be there after its QEMU: it writes down
-// how that ended.
+// guardExitTimeout is how long a guard may outlive its QEMU while it writes the exit record.
 const guardEnds = time.Second
 
-// running asks the kernel whether a guard holds the guest's socket. A guard
-// that is stopped or busy holds it too.
+// isGuardRunning reports whether a guard is listening on the guest's socket, after giving an
+// exiting guard guardExitTimeout to finish. The kernel accepts the connection even if the guard is
+// stopped or busy.
 func running(l Layout) bool {
 	for deadline := time.Now().Add(guardEnds); ; time.Sleep(10 * time.Millisecond) {
 		conn, err := net.Dial("unixpacket", l.Guard())
@@ -210,8 +213,8 @@ func running(l Layout) bool {
 	}
 }
 
-// prepareRuntime makes the directory of sockets and removes what a start
-// before left, so that nothing old is taken for an answer of the new QEMU.
+// prepareRuntime creates the runtime directory and removes the sockets and the exit record of the
+// previous run, so that they are not mistaken for the new QEMU's.
 func prepareRuntime(l Layout) error {
 	if err := os.MkdirAll(l.Runtime, 0o700); err != nil {
 		return err
@@ -251,8 +254,8 @@ func attachNICs(n Network, s Spec, same bool, undo *undoList) error {
 	return nil
 }
 
-// Rejoin puts cards of a guest that has a QEMU here on their bridges again, if these
-// have lost them, and says on which. The error says which card is on none.
+// ReattachTaps adds the taps of a running guest back to bridges that have lost them, and returns
+// those bridges. The error names the NICs that remain detached.
 func (p Platform) Rejoin(s Spec) (bridges []string, err error) {
 	for i, nic := range s.NICs {
 		if nic.Type != NICBridge {
@@ -270,7 +273,7 @@ func (p Platform) Rejoin(s Spec) (bridges []string, err error) {
 	return bridges, err
 }
 
-// Connect lets the cards of a machine that was started Offline hear the network.
+// ConnectNICs brings up the links of a machine that was started with Options.Disconnected.
 func (m *Machine) Connect() error { return setLinks(m.platform.Network, m.Spec(), network.Up) }
 
 func setLinks(n Network, s Spec, to network.Link) error {
@@ -303,7 +306,8 @@ func launchOf(r Request) guard.Launch {
 	}
 }
 
-// dialUntilUp waits for the monitor's socket, or for QEMU to give up.
+// dialUntilUp retries connecting to the monitor until it succeeds, QEMU exits or
+// monitorStartTimeout passes.
 func dialUntilUp(ctx context.Context, p Platform, warden Guard, socket string) (Monitor, error) {
 	ctx, cancel := context.WithTimeout(ctx, comeUp)
 	defer cancel()
@@ -324,12 +328,12 @@ func dialUntilUp(ctx context.Context, p Platform, warden Guard, socket string) (
 	}
 }
 
-// endedError: QEMU is gone.
+// exitedError reports that QEMU has exited, and how.
 type endedError struct{ exit Exit }
 
 func (e *endedError) Error() string { return e.exit.String() }
 
-// launchError gives QEMU's message where the guard knows it.
+// launchError wraps an error from Platform.Launch, using QEMU's message if the guard recorded one.
 func launchError(err error) error {
 	if errors.Is(err, guard.ErrRunning) {
 		return fmt.Errorf("%w: %w", ErrRunning, err)
@@ -341,7 +345,7 @@ func launchError(err error) error {
 	return fmt.Errorf("%w: %w", errLaunch, err)
 }
 
-// endNow kills QEMU and waits, so that its files can be removed.
+// killAndWait kills QEMU and waits for it to exit, so that its files can be removed.
 func endNow(warden Guard) error {
 	ctx, cancel := context.WithTimeout(context.Background(), killWait)
 	defer cancel()
@@ -354,7 +358,7 @@ func endNow(warden Guard) error {
 	}
 }
 
-// killBy has the guard kill QEMU; if it does not, QEMU is killed without it.
+// killViaGuard asks the guard to kill QEMU, and kills QEMU directly if the guard fails to.
 func killBy(ctx context.Context, warden Guard) error {
 	patience, cancel := context.WithTimeout(ctx, guardAnswer)
 	defer cancel()

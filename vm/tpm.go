@@ -14,10 +14,11 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// TpmDrive is QEMU's name for the disk. What is written to it passes a mirror, as a guest's writes do.
+// tpmDriveID is the QEMU drive ID of the TPM disk. Writes to this drive are mirrored like guest
+// writes.
 const TpmDrive = "tpmstate"
 
-// TpmCheck says whether this host can give a guest one.
+// checkSwtpm fails if swtpm is not installed on this host.
 func TpmCheck() error {
 	if _, err := exec.LookPath("swtpm"); err != nil {
 		return errors.New("there is no swtpm for its TPM: install package swtpm")
@@ -25,32 +26,33 @@ func TpmCheck() error {
 	return nil
 }
 
-// beside starts swtpm, which ends with the shell's process, and then has that become QEMU.
-// No directory is in swtpm's options, which cannot hold a comma.
+// swtpmWrapperScript starts swtpm and then execs QEMU; swtpm is killed when that process exits.
+// Directories are kept out of swtpm's options, which cannot contain a comma.
 const beside = `mkdir -p "$1" && rm -f "$2" && cd "${2%/*}" || exit
 TPM_PATH=$1 setpriv --pdeathsig KILL swtpm socket --tpm2 --ctrl "type=unixio,path=${2##*/}" &
 until [ -S "$2" ]; do kill -0 $! 2>/dev/null || exit; sleep 0.01; done
 cd /; shift 2; exec "$@"`
 
-// Dir is where swtpm has the files of one guest.
+// TPMDir is swtpm's state directory for one guest.
 type Dir string
 
-// Beside is a command line that runs qemu, and an swtpm that it finds at socket.
+// WrapCommand returns a command line that starts swtpm on socket and then runs qemu.
 func (d Dir) Beside(socket string, qemu []string) []string {
 	return append([]string{"/bin/sh", "-c", beside, "tpm", string(d), socket}, qemu...)
 }
 
-// state is swtpm's file.
+// statePath returns the path of swtpm's persistent state.
 func (d Dir) state() string { return filepath.Join(string(d), "tpm2-00.permall") }
 
-// stored has the record that the disk has, as far as is known here.
+// storedPath returns the path of a copy of the record that this host last wrote to the TPM disk.
 func (d Dir) stored() string { return filepath.Join(string(d), "stored") }
 
-// Empty prepares for a QEMU that gets its TPM with a state.
+// Clear removes the directory, for a QEMU that receives its TPM state with the device state.
 func (d Dir) Empty() error { return os.RemoveAll(string(d)) }
 
-// Boot prepares for a QEMU that boots with a disk of this content. If the disk is as this host has
-// left it, swtpm's file stays: it has also what the guest did in its last moment.
+// PrepareBoot restores swtpm's state from content, the TPM disk. If the disk is unchanged since
+// this host last wrote it, swtpm's file is retained, because it may also hold the guest's last
+// changes.
 func (d Dir) Boot(content []byte) error {
 	record, state, err := choose(content)
 	if err != nil {
@@ -66,17 +68,18 @@ func (d Dir) Boot(content []byte) error {
 	return errors.Join(os.Mkdir(string(d), 0o700), os.WriteFile(d.state(), state, 0o600))
 }
 
-// Changed says whether the TPM knows something that the disk lacks.
+// HasUnsavedChanges reports whether swtpm's state differs from the record last written to the TPM
+// disk.
 func (d Dir) Changed() bool {
 	state, err := os.ReadFile(d.state())
 	stored, _ := os.ReadFile(d.stored())
 	return err == nil && !bytes.Equal(stored[min(header, len(stored)):], state)
 }
 
-// Store brings the disk up to date. The guest must have run in this QEMU. read gives what the disk
-// has: QEMU tells its monitor of no write that failed.
+// Store writes swtpm's state to the TPM disk. The guest must have run in this QEMU. read returns
+// the disk's content to verify each write, because the monitor does not report write errors.
 func (d Dir) Store(ctx context.Context, monitor qmp.Executor, pid int, read func() ([]byte, error)) error {
-	state, err := os.ReadFile(d.state()) // swtpm replaces it in one step
+	state, err := os.ReadFile(d.state()) // swtpm replaces the file atomically
 	if err != nil {
 		return err
 	}
@@ -93,11 +96,11 @@ func (d Dir) Store(ctx context.Context, monitor qmp.Executor, pid int, read func
 		return err
 	}
 	defer file.Close()
-	name, err := guard.Pass(pid, file, record) // the command takes no path with a blank
+	name, err := guard.Pass(pid, file, record) // qemu-io cannot take a path with spaces
 	if err != nil {
 		return err
 	}
-	for _, at := range copies { // one is whole whenever the power fails
+	for _, at := range copies { // one copy is intact whenever the power fails
 		line := fmt.Sprintf(`qemu-io %s "write -q -f -s %s %d %d"`, TpmDrive, name, at, len(record))
 		var said string
 		if err := monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &said); err != nil {

@@ -8,12 +8,13 @@ import (
 	"slices"
 )
 
-// DiskSize is that of the disk, in bytes. It has a record twice: length, CRC-32, and the state.
+// tpmDiskSize is the size of the TPM disk in bytes. The disk holds two copies of a record, which
+// consists of a length, a CRC-32 and swtpm's state.
 const DiskSize = 1 << 20
 
 const header = 8
 
-// copies are where they begin, in the order in which they are written.
+// tpmRecordOffsets holds the offsets of the two copies, in the order in which they are written.
 var copies = []int{0, DiskSize / 2}
 
 func encode(state []byte) ([]byte, error) {
@@ -24,10 +25,12 @@ func encode(state []byte) ([]byte, error) {
 	return append(binary.BigEndian.AppendUint32(record, crc32.ChecksumIEEE(state)), state...), nil
 }
 
-// errDamaged keeps a guest from getting a new TPM unawares, which would write over what is left.
+// errTPMDiskDamaged prevents a guest from silently getting a new TPM, which would overwrite what is
+// left of the old state.
 var errDamaged = errors.New("the disk with the state of its TPM is damaged: restore a snapshot or a backup")
 
-// choose is the newest whole record of a disk; nil: it never had one.
+// newestTPMRecord returns the newest intact record on a TPM disk and the state within it, or nil if
+// no record was ever completely written.
 func choose(content []byte) (record, state []byte, err error) {
 	if len(content) != DiskSize {
 		return nil, nil, errDamaged

@@ -66,7 +66,7 @@ func TestBoot(t *testing.T) {
 	}
 }
 
-// silent is a QEMU that says nothing, whether it has written or not.
+// silentMonitor acknowledges every command, like a QEMU that does not report failed writes.
 type silent struct{}
 
 func (silent) Execute(context.Context, string, any, any) error { return nil }

@@ -18,11 +18,11 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrRefused: QEMU does not load the state, or has another CPU. The message
-// says why, for people.
+// ErrIncompatible means that QEMU cannot load the state or provides an incompatible CPU. The
+// wrapping error explains why.
 var ErrRefused = errors.New("the state would not load")
 
-// State is what a trial machine was saved as.
+// CompatState is the device state and the CPU description saved for a compatibility check.
 type State struct {
 	Devices  []byte      `msgpack:"devices"`
 	CPU      []host.Word `msgpack:"cpu"`
@@ -30,15 +30,15 @@ type State struct {
 	PhysBits int         `msgpack:"phys_bits,omitempty"`
 }
 
-// Place is where trials are made: a short directory for sockets, and one on
-// tmpfs for memory.
+// CompatEnv is the environment of compatibility checks. Runtime is a directory with a path short
+// enough for sockets, and RAMDir is a directory on tmpfs.
 type Place struct {
 	Host            Host
 	Runtime, RAMDir string
 }
 
-// Shape is what of a spec a trial is about, equal for guests of the same virtual
-// hardware: one proof is good for all.
+// HardwareShape reduces a spec to its virtual hardware. Guests with the same shape share the result
+// of one compatibility check.
 func Shape(s Spec) Spec {
 	shape := Spec{
 		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,
@@ -55,14 +55,14 @@ func Shape(s Spec) Spec {
 	for i, n := range s.NICs {
 		card := NIC{Type: NICBridge, Model: n.Model, Removable: n.Removable, Slot: n.Slot, MAC: fmt.Sprintf("52:54:00:00:00:%02x", i)}
 		if n.Type == NICUser {
-			card.Type = NICUser // has a state of its own
+			card.Type = NICUser // user networking has its own migration state
 		}
 		shape.NICs = append(shape.NICs, card)
 	}
 	return shape
 }
 
-// Key tells shapes apart.
+// ShapeKey returns a hash that identifies a result of HardwareShape.
 func Key(shape Spec) string {
 	data, err := json.Marshal(shape)
 	if err != nil {
@@ -71,7 +71,7 @@ func Key(shape Spec) string {
 	return fmt.Sprintf("%x", sha256.Sum256(data))
 }
 
-// Save makes the machine of a shape and saves it.
+// SaveCompatState starts a paused machine with the given shape and returns its state.
 func Save(ctx context.Context, p Place, shape Spec) (state State, err error) {
 	err = with(ctx, p, shape, Options{Paused: true, Unplugged: true}, func(ctx context.Context, m *machine) error {
 		id, err := host.Query(ctx, m.monitor, shape.Accel == AccelKVM)
@@ -92,11 +92,12 @@ func Save(ctx context.Context, p Place, shape Spec) (state State, err error) {
 	return state, nil
 }
 
-// TrialLoad loads what Save gave elsewhere. The error is an ErrRefused if QEMU or its
-// CPU is the reason, and another one if nothing was found out.
+// LoadCompatState loads a state that SaveCompatState produced on another host. The error wraps
+// ErrIncompatible if QEMU or its CPU is the cause; any other error means that the check was
+// inconclusive.
 func TrialLoad(ctx context.Context, p Place, shape Spec, state State) error {
 	if bytes.Contains(state.Devices, userNetwork) {
-		// Version 0.1.0 saves every card on a user network.
+		// Version 0.1.0 saves every NIC with user networking.
 		shape.NICs = slices.Clone(shape.NICs)
 		for i := range shape.NICs {
 			shape.NICs[i].Type = NICUser
@@ -123,10 +124,11 @@ func TrialLoad(ctx context.Context, p Place, shape Spec, state State) error {
 	return nil
 }
 
-// userNetwork begins the state of a user network: a length and its name.
+// slirpSectionName marks the state of a user network in a migration stream: a length byte and the
+// section name.
 var userNetwork = []byte("\x05slirp")
 
-// Identity tells one QEMU from another: the content of its program.
+// hashQEMUBinary returns a hash of the QEMU executable.
 func Identity(program string) (string, error) {
 	file, err := os.Open(program)
 	if err != nil {

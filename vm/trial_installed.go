@@ -7,28 +7,28 @@ import (
 	"sync"
 )
 
-// Installed is the QEMU that would be started at present: an upgrade exchanges it
-// under a running agent. Safe for concurrent use.
+// InstalledQEMU identifies the QEMU executable that a start would use now, which a package upgrade
+// can replace while the agent runs. It is safe for concurrent use.
 type Installed struct {
 	program string
 
 	mu   sync.Mutex
-	info os.FileInfo // of the program that id is of
+	info os.FileInfo // of the file that id was computed from
 	id   string
 }
 
-// NewInstalled is the QEMU at a path.
+// NewInstalledQEMU returns an InstalledQEMU for the executable at the path program.
 func NewInstalled(program string) *Installed { return &Installed{program: program} }
 
-// Identity changes with anything that decides which states load here: QEMU's program, the kernel
-// with its settings, and the CPU's microcode.
+// Identity returns a string that changes whenever the set of loadable states may change: with the
+// QEMU executable, with each boot (for the kernel and its settings) and with the CPU microcode.
 func (i *Installed) Identity() (string, error) {
 	id, err := i.programIdentity()
 	if err != nil {
 		return "", err
 	}
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	microcode, _ := os.ReadFile("/sys/devices/system/cpu/cpu0/microcode/version") // absent in a virtual host
+	microcode, _ := os.ReadFile("/sys/devices/system/cpu/cpu0/microcode/version") // absent on a virtualized host
 	return fmt.Sprintf("%s-%.8s-%s", id, boot, bytes.TrimSpace(microcode)), nil
 }
 

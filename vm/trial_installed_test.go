@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// TestIdentity: a QEMU that was upgraded is another one, although its path is
+// TestInstalledQEMUIdentity checks that an upgrade changes QEMU's identity although its path stays
 // the same.
 func TestIdentity(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "qemu")
@@ -27,7 +27,7 @@ func TestIdentity(t *testing.T) {
 	if err != nil || errAgain != nil || first != again || first == "" {
 		t.Errorf("%q, %q, %v", first, again, err)
 	}
-	// As package managers do it.
+	// Replace the file atomically, as package managers do.
 	put(program+".new", "two")
 	if err := os.Rename(program+".new", program); err != nil {
 		t.Fatal(err)
@@ -36,7 +36,7 @@ func TestIdentity(t *testing.T) {
 	if err != nil || second == first {
 		t.Errorf("after an upgrade: %q, %v", second, err)
 	}
-	// In place, of the same size.
+	// Overwrite the file in place with content of the same size.
 	put(program, "tri")
 	if err := os.Chtimes(program, time.Time{}, time.Now().Add(time.Hour)); err != nil {
 		t.Fatal(err)

@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestMixedVersions: a pair in a rolling upgrade has this host's QEMU and a newer
-// one, whose program VMCTL_NEWER_QEMU names (`make newer-qemu`).
+// TestMixedVersions checks that states load in both directions between this host's QEMU and a newer
+// one, as during a rolling upgrade. VMCTL_NEWER_QEMU names the newer executable (`make
+// newer-qemu`).
 func TestMixedVersions(t *testing.T) {
 	older := place(t)
 	newer := older

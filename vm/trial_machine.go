@@ -17,20 +17,21 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// TrialBound is the longest a trial takes, on one side.
+// CompatCheckTimeout limits each half of a compatibility check.
 const TrialBound = 20 * time.Second
 
-// diskSize is that of a trial's disks, in bytes: no state holds it.
+// compatDiskSize is the size of the dummy disks in bytes. The device state does not depend on it.
 const diskSize = 1 << 20
 
-// machine is a QEMU that never executes its guest.
+// compatMachine is a temporary QEMU that never executes guest code.
 type machine struct {
 	layout  Layout
 	monitor *qmp.Client
-	said    string // the file with what QEMU has to say
+	said    string // the file that receives QEMU's standard error
 }
 
-// with runs a machine of the shape for the time of use.
+// withCompatMachine starts a machine with the given shape, calls use, and then removes the machine
+// and its files.
 func with(ctx context.Context, p Place, shape Spec, o Options, use func(context.Context, *machine) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, TrialBound)
 	defer cancel()
@@ -39,10 +40,10 @@ func with(ctx context.Context, p Place, shape Spec, o Options, use func(context.
 		return err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
-	// QEMU dies with the thread that began it.
+	// Pdeathsig kills QEMU when the thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	p.Host.ScreenROM = "" // nobody boots
+	p.Host.ScreenROM = "" // nothing boots
 	line := Cmdline(shape, m.layout, p.Host, o)
 	qemu := exec.CommandContext(ctx, line[0], line[1:]...)
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -60,7 +61,7 @@ func with(ctx context.Context, p Place, shape Spec, o Options, use func(context.
 	defer func() { _ = qemu.Process.Kill(); <-ended }()
 	if m.monitor, err = dial(ctx, m.layout.AgentQMP(), ended); err != nil {
 		words := m.words()
-		if KVMRefuses(words) { // which says nothing of QEMU, and may be over soon
+		if KVMRefuses(words) { // not an incompatibility, and possibly transient
 			return fmt.Errorf("QEMU does not start%s", words)
 		}
 		return fmt.Errorf("%w%s", err, words)
@@ -69,7 +70,7 @@ func with(ctx context.Context, p Place, shape Spec, o Options, use func(context.
 	return use(ctx, m)
 }
 
-// TrialSweep removes what trials of a killed agent left.
+// RemoveStaleCompatFiles removes the files of compatibility checks that a killed agent left behind.
 func TrialSweep(p Place) error {
 	dirs, err := filepath.Glob(filepath.Join(p.Runtime, "t-*"))
 	files, failed := filepath.Glob(filepath.Join(p.RAMDir, "trial-*"))
@@ -80,7 +81,7 @@ func TrialSweep(p Place) error {
 	return err
 }
 
-// prepare makes the files of a trial, and gives the shape an identity of its own.
+// prepareCompatMachine creates the files of a temporary machine and gives shape a new UUID.
 func prepare(p Place, shape *Spec) (m *machine, remove func() error, err error) {
 	dir, err := os.MkdirTemp(p.Runtime, "t-")
 	if err != nil {
@@ -109,7 +110,7 @@ func prepare(p Place, shape *Spec) (m *machine, remove func() error, err error) 
 	return m, remove, nil
 }
 
-// sparse makes a file that takes no room: nothing of a trial is ever executed.
+// createSparseFile creates a file of the given size without allocating space.
 func sparse(path string, size int64) error {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		return err
@@ -135,7 +136,8 @@ func dial(ctx context.Context, socket string, ended <-chan struct{}) (*qmp.Clien
 	}
 }
 
-// words are QEMU's last ones, to be added to an error.
+// stderrSuffix returns the start of QEMU's standard error as a suffix for an error message, or ""
+// if there is no output.
 func (m *machine) words() string {
 	file, err := os.Open(m.said)
 	if err != nil {

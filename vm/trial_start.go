@@ -7,23 +7,24 @@ import (
 	"sync"
 )
 
-// Starts knows which machines the installed QEMU starts. Safe for concurrent use.
+// StartChecker checks whether the installed QEMU can start a guest's virtual hardware, and caches
+// successes. It is safe for concurrent use.
 type Starts struct {
 	place     Place
 	installed *Installed
 
 	mu    sync.Mutex
-	known map[string]bool // by shape and QEMU
+	known map[string]bool // keyed by shape and QEMU identity
 }
 
-// NewStarts knows nothing yet.
+// NewStartChecker returns a StartChecker with an empty cache.
 func NewStarts(place Place, installed *Installed) *Starts {
 	return &Starts{place: place, installed: installed, known: map[string]bool{}}
 }
 
-// Try starts a machine with the guest's devices, which executes nothing, unless one
-// like it was started before. The error has QEMU's reason; it is nil if nothing was
-// found out.
+// Check starts a paused machine with the guest's hardware, unless the same shape has already
+// passed. It returns QEMU's reason for refusing to start, or nil if QEMU started or the check was
+// inconclusive.
 func (s *Starts) Try(ctx context.Context, spec Spec) error {
 	shape := Shape(spec)
 	id, err := s.installed.Identity()
@@ -39,7 +40,7 @@ func (s *Starts) Try(ctx context.Context, spec Spec) error {
 	}
 	err = with(ctx, s.place, shape, Options{Paused: true, Unplugged: true}, func(context.Context, *machine) error { return nil })
 	if errors.Is(err, ErrRefused) {
-		reason := strings.TrimPrefix(err.Error(), ErrRefused.Error()+": ") // no state was loaded
+		reason := strings.TrimPrefix(err.Error(), ErrRefused.Error()+": ") // no state was loaded, so drop that prefix
 		return errors.New(strings.ReplaceAll(reason, "qemu-system-x86_64: ", ""))
 	}
 	if err == nil {

@@ -32,7 +32,7 @@ func place(t *testing.T) Place {
 	return p
 }
 
-// spec is a guest as others have it.
+// compatTestSpec returns a realistic spec whose files and networks do not exist on this host.
 func spec(p Place) Spec {
 	return Spec{
 		Name: "till", Memory: 64 * MiB, CPUs: 2, Kernel: "/nowhere/kernel",
@@ -41,8 +41,8 @@ func spec(p Place) Spec {
 	}.Defaults(p.Host)
 }
 
-// TestHypervisorInUse: while KVM runs no guest, because another hypervisor has the CPU,
-// nothing is found out of the state.
+// TestHypervisorInUse checks that a compatibility check is inconclusive, not negative, while
+// another hypervisor keeps KVM from starting.
 func TestHypervisorInUse(t *testing.T) {
 	p := place(t)
 	p.Host.QEMU = filepath.Join(t.TempDir(), "qemu")
@@ -55,8 +55,8 @@ func TestHypervisorInUse(t *testing.T) {
 	}
 }
 
-// TestTrial: what this QEMU saves it loads; other devices or a lesser CPU it
-// refuses, with a reason.
+// TestCompatCheck checks that QEMU loads its own state, and that different devices or a weaker CPU
+// are rejected with a reason.
 func TestTrial(t *testing.T) {
 	p := place(t)
 	state, err := Save(t.Context(), p, Shape(spec(p)))
@@ -68,7 +68,7 @@ func TestTrial(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		change func(*Spec)
-		reason string // none: it loads
+		reason string // empty if the state loads
 	}{
 		"the same":           {func(*Spec) {}, ""},
 		"another disk":       {func(s *Spec) { s.Disks = s.Disks[:1] }, "0000:00:09.0/virtio-blk"},
@@ -92,7 +92,8 @@ func TestTrial(t *testing.T) {
 	}
 }
 
-// TestTrialWithScreen: a guest with a screen has a trial of its own.
+// TestCompatCheckWithDisplay checks that a display changes the guest's shape, and that such a guest
+// passes the check.
 func TestTrialWithScreen(t *testing.T) {
 	p := place(t)
 	s := spec(p)
@@ -110,7 +111,8 @@ func TestTrialWithScreen(t *testing.T) {
 	}
 }
 
-// TestNothingFoundOut: what is no fault of QEMU's is no refusal.
+// TestCompatCheckInconclusive checks that errors not caused by QEMU are not reported as
+// ErrIncompatible.
 func TestNothingFoundOut(t *testing.T) {
 	p := place(t)
 	gone, cancel := context.WithCancel(t.Context())
@@ -128,7 +130,8 @@ func TestNothingFoundOut(t *testing.T) {
 	}
 }
 
-// TestShape: guests of the same hardware share a proof, whatever else differs.
+// TestHardwareShape checks that guests with the same hardware have the same shape key, whatever
+// else differs.
 func TestShape(t *testing.T) {
 	p := place(t)
 	one, two := spec(p), spec(p)
@@ -142,8 +145,8 @@ func TestShape(t *testing.T) {
 	}
 }
 
-// TestReleasedPeer: version 0.1.0 saves all cards on user networks, and of a newer
-// QEMU also the features that are worked out from the number of CPUs.
+// TestCompatCheckWithReleasedPeer checks against version 0.1.0, which saves all NICs with user
+// networking and, on a newer QEMU, includes the CPU features derived from the vCPU count.
 func TestReleasedPeer(t *testing.T) {
 	p := place(t)
 	s := spec(p)
@@ -164,7 +167,7 @@ func TestReleasedPeer(t *testing.T) {
 	if err := TrialLoad(t.Context(), p, Shape(s), state); err != nil {
 		t.Error(err)
 	}
-	// The other way, it gives its own machine user networks.
+	// In the other direction, version 0.1.0 loads the state into a machine with user networking.
 	if state, err = Save(t.Context(), p, Shape(s)); err == nil {
 		err = TrialLoad(t.Context(), p, released, state)
 	}
@@ -173,7 +176,8 @@ func TestReleasedPeer(t *testing.T) {
 	}
 }
 
-// TestStarts: QEMU is asked whether it starts a machine, once for all like it.
+// TestStartChecker checks that a success is cached per shape, a refusal carries QEMU's reason, and
+// an inconclusive check returns nil.
 func TestStarts(t *testing.T) {
 	p := place(t)
 	starts := NewStarts(p, NewInstalled(p.Host.QEMU))

@@ -2,7 +2,7 @@ package vm
 
 import "vmctl/vm/parse"
 
-// Size is a number of bytes that people write as "512M" or "1.5GiB".
+// Size is a number of bytes, written as "512M" or "1.5GiB".
 type Size = parse.Size
 
 // Units of Size.
@@ -14,5 +14,5 @@ const (
 	PiB = parse.PiB
 )
 
-// ParseSize reads a size such as "512M", "1GiB", "1.5G" or "1048576".
+// ParseSize parses a size such as "512M", "1GiB", "1.5G" or "1048576".
 func ParseSize(text string) (Size, error) { return parse.Parse(text) }

@@ -9,22 +9,22 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// UsageDisk is what a guest has done with a disk.
+// DiskStats holds the I/O counters of one disk of a guest.
 type UsageDisk struct {
 	ReadBytes, WrittenBytes        int64
 	Reads, Writes, Flushes         int64
-	ReadTime, WriteTime, FlushTime time.Duration // of all together
+	ReadTime, WriteTime, FlushTime time.Duration // summed over all requests
 	Failed                         int64
 }
 
-// UsageDisks is what QEMU has said of a guest's disks.
+// DiskStatsSample holds the counters of a guest's disks from one query of QEMU.
 type UsageDisks struct {
 	Asked   time.Time
 	devices []string
 	done    []UsageDisk
 }
 
-// askDisks asks QEMU what these devices have done.
+// queryDiskStats returns QEMU's I/O counters for the disks with the given device IDs.
 func askDisks(ctx context.Context, monitor qmp.Executor, disks []string) ([]UsageDisk, error) {
 	var devices []struct {
 		Device string `json:"qdev"`

@@ -7,16 +7,17 @@ import (
 	"time"
 )
 
-// Guest is what a running guest has taken since it was started on this host.
+// GuestUsage is the resource usage of a guest since it started on this host.
 type Guest struct {
 	Process
 	Disks []UsageDisk
-	Said  *UsageDisks // from which they are
-	Cards []*Card     // as the guest sees them; nil: nobody counts, as on a user network
+	Said  *UsageDisks // the sample that Disks comes from
+	Cards []*Card     // from the guest's side; nil for a NIC without a tap
 }
 
-// UsageOf is what the guest has taken since it was started on this host. cards are all of the host. QEMU is not
-// asked if said, which may be nil, is about the disks that the guest has.
+// ReadGuestUsage returns the guest's resource usage. nics holds the counters of all host
+// interfaces. If cached is not nil and covers the guest's current disks, it is used instead of
+// querying QEMU.
 func UsageOf(ctx context.Context, m *Machine, cards map[string]Card, said *UsageDisks) (g Guest, err error) {
 	if g.Process, err = (System{}).Process(m.Guard().PID()); err != nil {
 		return g, err

@@ -9,23 +9,23 @@ import (
 	"time"
 )
 
-// UsageHost is what a host has done since it was started, and what it has left.
+// HostUsage holds the host's counters since boot, and its current memory and temperature readings.
 type UsageHost struct {
 	CPUs      int
-	Busy      time.Duration // of all processors, guests too
-	Waiting   time.Duration // for disks, while there was nothing else to do
-	Stolen    time.Duration // by whoever runs this host as a guest
+	Busy      time.Duration // summed over all CPUs, including guests
+	Waiting   time.Duration // idle with disk I/O outstanding
+	Stolen    time.Duration // taken by the hypervisor under this host
 	Memory    int64
-	Available int64 // of it
-	// Squeezed is the part of the last ten seconds that something waited for memory;
-	// nil: this kernel does not say.
+	Available int64 // bytes of Memory that are available
+	// MemoryPressure is the fraction of the last ten seconds in which a task stalled on memory
+	// (PSI), or nil if the kernel does not report it.
 	Squeezed *float64
-	// Celsius is the temperature of the hottest sensor; nil: there is none.
+	// Celsius is the temperature of the hottest sensor, or nil if there is no sensor.
 	Celsius *float64
-	Cards   map[string]Card // those with a device
+	Cards   map[string]Card // physical interfaces only
 }
 
-// Host reads what the host has done.
+// Host returns the resource usage of the host.
 func (s System) Host() (h UsageHost, err error) {
 	stat, err := os.ReadFile(s.path("/proc/stat"))
 	if err != nil {
@@ -40,7 +40,7 @@ func (s System) Host() (h UsageHost, err error) {
 			h.CPUs++
 			continue
 		}
-		const user, nice, system, idle, waiting, irq, softirq, steal = 0, 1, 2, 3, 4, 5, 6, 7 // guests are in user and nice
+		const user, nice, system, idle, waiting, irq, softirq, steal = 0, 1, 2, 3, 4, 5, 6, 7 // user and nice include guest time
 		times, err := durations(rest)
 		if err != nil || len(times) <= steal {
 			return h, fmt.Errorf("%s makes no sense: %q", s.path("/proc/stat"), line)
@@ -78,7 +78,8 @@ func kilobytes(text, word string) int64 {
 	return n << 10
 }
 
-// squeezed reads the kernel's word on pressure, such as "some avg10=1.53 avg60=...".
+// memoryPressure parses the kernel's pressure stall information, such as "some avg10=1.53
+// avg60=...".
 func (s System) squeezed() *float64 {
 	data, err := os.ReadFile(s.path("/proc/pressure/memory"))
 	if err != nil {
@@ -103,7 +104,7 @@ func (s System) celsius() (hottest *float64) {
 			continue
 		}
 		thousandths, err := strconv.ParseInt(strings.TrimSpace(string(data)), 10, 64)
-		const least, most = 1000, 150_000 // a sensor that is not connected says anything
+		const least, most = 1000, 150_000 // a disconnected sensor reports arbitrary values
 		if err != nil || thousandths < least || thousandths > most {
 			continue
 		}
@@ -114,7 +115,8 @@ func (s System) celsius() (hottest *float64) {
 	return hottest
 }
 
-// cards are those that lead out of the host: bridges and taps have no device.
+// physicalNICs returns the counters of the interfaces that have a device, which excludes bridges
+// and taps.
 func (s System) cards() map[string]Card {
 	cards, all := map[string]Card{}, s.Cards()
 	devices, _ := filepath.Glob(s.path("/sys/class/net/*/device"))

@@ -50,7 +50,7 @@ func TestProcessHere(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if now.CPU > before.CPU { // this loop has taken it
+		if now.CPU > before.CPU { // this loop has used CPU time
 			return
 		}
 	}

@@ -18,29 +18,28 @@ var (
 	cpuForm  = regexp.MustCompile(`^[A-Za-z0-9_.+=,-]+$`)
 )
 
-// maxCPU is apart from the form: a bound in there makes half a megabyte of it, in
-// every process of the program.
+// maxCPUModelLength is checked separately from cpuPattern, because a counted repetition would grow
+// the compiled pattern to half a megabyte in every vmctl process.
 const maxCPU = 512
 
-// findings collects problems, so that the user sees all of them at once.
+// problemList collects validation problems, so that the user sees all of them at once.
 type findings []string
 
 func (f *findings) add(format string, args ...any) {
 	*f = append(*f, fmt.Sprintf(format, args...))
 }
 
-// Validate checks a complete spec (after Defaults) against the host that is to
-// run it, including the files it names. The error is a *SpecError with every
-// problem.
+// Validate checks a complete spec (see Defaults), including the files that it names, against the
+// host that will run it. The error is a *SpecError that lists every problem.
 func (s Spec) Validate(h Host) error {
 	f := s.check(h)
 	s.checkFiles(&f)
 	return f.err(s.Name)
 }
 
-// ValidateChange checks a complete spec that takes the place of another one of the same
-// guest. Only what the change makes wrong counts: a guest may run on a host that is smaller
-// than the one it was made on, and the files it was made from may be gone.
+// ValidateChange checks a complete spec that replaces before. It reports only the problems that the
+// change introduces, because a guest may run on a smaller host than it was created on, and its
+// source files may be gone.
 func (s Spec) ValidateChange(before Spec, h Host) error {
 	stood := before.check(h)
 	f := slices.DeleteFunc(s.check(h), func(problem string) bool { return slices.Contains(stood, problem) })
@@ -72,8 +71,8 @@ func (s Spec) check(h Host) findings {
 	return f
 }
 
-// CheckName says whether a guest may be called name. The name ends up in
-// process names and on the command line, so it is kept plain.
+// CheckName returns a *SpecError if name is not a valid guest name. The syntax is strict because
+// the name appears in process names and command lines.
 func CheckName(name string) error {
 	if name == "" {
 		return &SpecError{Problems: []string{"name is missing"}}
@@ -89,7 +88,7 @@ func (s Spec) checkIdentity(f *findings) {
 	if err := CheckName(s.Name); err != nil {
 		*f = append(*f, err.(*SpecError).Problems...)
 	}
-	// The UUID is part of paths, so only its canonical form is taken.
+	// The UUID is used in paths, so only the canonical form is accepted.
 	if id, err := uuid.Parse(s.UUID); err != nil || id.String() != s.UUID {
 		f.add("uuid %q is not of the form 123e4567-e89b-12d3-a456-426614174000", s.UUID)
 	}
@@ -109,8 +108,8 @@ func (s Spec) checkMachine(f *findings, h Host) {
 	case h.Memory > 0 && s.Memory > h.Memory:
 		f.add("memory %v: this host has %v", s.Memory, h.Memory/MiB*MiB)
 	}
-	// The fixed PCI addresses are those of a q35. An unversioned name means
-	// another machine on every version of QEMU.
+	// The fixed PCI addresses assume a q35. An unversioned name would select a different machine
+	// type in each QEMU version.
 	if !host.Machine.MatchString(s.Machine) {
 		f.add("machine %q: use a versioned q35 such as %s", s.Machine, h.machine())
 	} else {

@@ -24,8 +24,8 @@ func (s Spec) checkDisks(f *findings) {
 	}
 	names, paths := map[string]bool{}, map[string]bool{}
 	for i, d := range s.Disks {
-		// The name is the disk's file name and its serial number, of which a
-		// guest sees 20 characters.
+		// The name is the disk's file name and its serial number, of which a guest sees only 20
+		// characters.
 		if !diskForm.MatchString(d.Name) {
 			f.add("disk %d: name %q: use 1 to 20 of a-z, 0-9 and '-'", i, d.Name)
 		} else if names[d.Name] {
@@ -125,7 +125,7 @@ func (n NIC) check(f *findings, i int) {
 	}
 }
 
-// checkFiles looks at the files that the spec names on this host.
+// checkFiles checks the files on this host that the spec names.
 func (s Spec) checkFiles(f *findings) {
 	checkFile(f, "kernel", s.Kernel)
 	checkFile(f, "initrd", s.Initrd)
@@ -134,7 +134,7 @@ func (s Spec) checkFiles(f *findings) {
 			f.add("cdrom: %v", err)
 		}
 	}
-	if i := s.diskOn(BusFirmware); i >= 0 && s.Disks[i] == (Disk{Name: BusFirmware, Bus: BusFirmware, Format: FormatRaw}) { // else it brings its own
+	if i := s.diskOn(BusFirmware); i >= 0 && s.Disks[i] == (Disk{Name: BusFirmware, Bus: BusFirmware, Format: FormatRaw}) { // otherwise the disk supplies the firmware
 		if _, err := Find(Directories, yes(s.SecureBoot)); err != nil {
 			f.add("firmware: %v", err)
 		}
@@ -145,20 +145,21 @@ func (s Spec) checkFiles(f *findings) {
 	for _, d := range s.Disks {
 		checkFile(f, fmt.Sprintf("disk %q: image", d.Name), d.Image)
 		magic := checkFile(f, fmt.Sprintf("disk %q: path", d.Name), d.Path)
-		// A qcow2 opened as raw shows the guest garbage. The other way round
-		// would let a guest write a header that names a file of the host.
+		// A qcow2 image opened as raw shows the guest garbage. A raw image opened as qcow2 would
+		// let the guest write a header that refers to a host file.
 		if isQcow2 := bytes.Equal(magic, []byte("QFI\xfb")); magic != nil && d.Format != "" && isQcow2 != (d.Format == FormatQcow2) {
 			f.add("disk %q: path %q is not in format %s", d.Name, d.Path, d.Format)
 		}
 	}
 }
 
-// checkFile returns the first four bytes of a readable regular file.
+// checkFile adds a problem unless path is a readable, non-empty regular file, and returns up to
+// four of its first bytes.
 func checkFile(f *findings, field, path string) []byte {
 	if path == "" {
 		return nil
 	}
-	// Asked before it is opened: to open a pipe would wait for its other end.
+	// Stat first, because opening a FIFO would block.
 	info, err := os.Stat(path)
 	if err == nil && !info.Mode().IsRegular() {
 		err = fmt.Errorf("%q is not a file", path)

@@ -22,7 +22,7 @@ func TestValidateRefuses(t *testing.T) {
 	tests := []struct {
 		name   string
 		change func(*Spec)
-		want   string // empty: accepted
+		want   string // empty if accepted
 	}{
 		{"unchanged", func(s *Spec) {}, ""},
 		{"no name", func(s *Spec) { s.Name = "" }, "name is missing"},
@@ -129,8 +129,8 @@ func TestValidateReportsAll(t *testing.T) {
 	}
 }
 
-// TestValidateChange: a guest that was taken over by a smaller host, without the image that
-// it was made from, can be changed there.
+// TestValidateChange checks that a guest can still be changed after a failover to a smaller host
+// that lacks its source image.
 func TestValidateChange(t *testing.T) {
 	stood := Spec{Name: "a", CPUs: 8, Disks: []Disk{{Image: "/gone.qcow2"}}, Kernel: "/gone"}.Defaults(testHost())
 	if stood.Validate(testHost()) == nil {
@@ -138,7 +138,7 @@ func TestValidateChange(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		change func(*Spec)
-		want   string // empty: accepted
+		want   string // empty if accepted
 	}{
 		"something else": {func(s *Spec) { s.Recovery.Priority = 3 }, ""},
 		"for the better": {func(s *Spec) { s.CPUs = 2 }, ""},

@@ -2,13 +2,13 @@ package vm
 
 import "os"
 
-// Page is what is copied at once.
+// Page exports the page size of the video memory copy to external tests.
 const Page = videoPage
 
-// Where says where the screen's memory is, and how large.
+// Source returns the path of QEMU's memory, and the address and size of the video memory within it.
 func (m *VideoMirror) Where() (process string, address int64, size int) {
 	return m.process.Name(), int64(m.address), len(m.have)
 }
 
-// Copy is the file with the copy, and where it begins there.
+// Target returns the memory file and the offset of the copy within it.
 func (m *VideoMirror) Copy() (file *os.File, offset int64) { return m.file, m.offset }

@@ -8,12 +8,12 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrHidden: the guest does not map its screen's memory now, as before its
-// firmware has run. QEMU tells nobody where it is then.
+// ErrVRAMUnmapped means that the guest has not mapped its video memory, for example because the
+// firmware has not run yet. QEMU cannot report the memory's address then.
 var ErrHidden = errors.New("the guest has not mapped its screen's memory")
 
-// videoFind asks QEMU where in its process a VGA's memory is. That does not change as
-// long as the process lives.
+// findVRAM returns the address of a VGA's memory in the QEMU process. The address is stable for the
+// life of the process.
 func videoFind(ctx context.Context, c qmp.Executor, device string, size int64) (uint64, error) {
 	var buses []struct {
 		Devices []struct {
@@ -40,10 +40,11 @@ func videoFind(ctx context.Context, c qmp.Executor, device string, size int64) (
 	return 0, fmt.Errorf("find the screen's memory: %w", ErrHidden)
 }
 
-// translate makes an address of the guest one of QEMU's process.
+// vramHostAddress translates a guest-physical address of the video memory to an address in the QEMU
+// process.
 func translate(ctx context.Context, c qmp.Executor, address int64) (uint64, error) {
 	at, err := qmp.HostAddress(ctx, c, address, "vga.vram")
-	if errors.Is(err, qmp.ErrNotMapped) { // the guest has moved it meanwhile, or does not decode it
+	if errors.Is(err, qmp.ErrNotMapped) { // the guest has moved the BAR or disabled decoding
 		err = fmt.Errorf("%w: %w", ErrHidden, err)
 	}
 	if err != nil {

@@ -18,30 +18,30 @@ import (
 
 const (
 	videoPage = 4096
-	// window is how much is read of QEMU at once, in bytes.
+	// vramReadSize is the number of bytes read from QEMU at a time.
 	window = 1 << 20
-	// Bits of an entry of /proc/PID/pagemap.
+	// Bits of a /proc/PID/pagemap entry.
 	pagePresent = 1 << 63
 	pageSwapped = 1 << 62
 )
 
-// VideoMirror copies the memory of a running guest's screen behind its RAM. Not for
-// use by several goroutines at once.
+// VRAMMirror copies the video memory of a running guest into the memory file, after the guest's
+// RAM. It is not safe for concurrent use.
 type VideoMirror struct {
 	pid     int
-	process *os.File // its memory
+	process *os.File // /proc/PID/mem
 	pagemap *os.File
-	address uint64 // in the process
+	address uint64 // of the video memory in the QEMU process
 	file    *os.File
 	offset  int64
-	have    []byte // what the file has from offset on
-	blank   []bool // pages of have that are known to be zero
+	have    []byte // the file's content from offset on
+	blank   []bool // pages of shadow that are known to be zero
 	read    []byte
 }
 
-// VideoOpen finds the memory of a VGA, size bytes, in the process that answers c, and
-// joins it to the memory file, which has that much behind offset. ErrHidden is
-// for now only.
+// OpenVRAMMirror locates size bytes of VGA memory in the QEMU process behind c, and mirrors them to
+// the memory file at offset. The file must be large enough. ErrVRAMUnmapped is transient, so the
+// caller may retry later.
 func VideoOpen(ctx context.Context, c qmp.Executor, pid int, device, file string, offset, size int64) (_ *VideoMirror, err error) {
 	m := &VideoMirror{pid: pid, offset: offset, have: make([]byte, size), blank: make([]bool, size/videoPage), read: make([]byte, window)}
 	defer func() {
@@ -49,8 +49,8 @@ func VideoOpen(ctx context.Context, c qmp.Executor, pid int, device, file string
 			err = errors.Join(err, m.Close())
 		}
 	}()
-	// Before QEMU is asked: if it answers then, this is its memory and not that of
-	// a later process with its number.
+	// Open the memory first: if QEMU answers afterwards, the PID cannot have been reused by another
+	// process.
 	proc := filepath.Join("/proc", strconv.Itoa(pid))
 	if m.process, err = os.Open(filepath.Join(proc, "mem")); err != nil {
 		return nil, fmt.Errorf("copy the screen's memory: %w", err)
@@ -70,9 +70,9 @@ func VideoOpen(ctx context.Context, c qmp.Executor, pid int, device, file string
 	return m, nil
 }
 
-// Refresh makes the copy what the screen's memory is. The guest must stand still
-// until it returns. written hears the file offset of every page that has changed, because no
-// tracker of QEMU's page tables sees these writes.
+// Refresh brings the copy up to date with the video memory. The guest must stay paused until
+// Refresh returns. written receives the file offset of every changed page, because dirty page
+// tracking of QEMU does not see these writes.
 func (m *VideoMirror) Refresh(written func(offset int64)) error {
 	for at := 0; at < len(m.have); at += window {
 		if err := m.part(at, min(at+window, len(m.have)), written); err != nil {
@@ -101,7 +101,8 @@ func (m *VideoMirror) part(from, to int, written func(int64)) error {
 	return nil
 }
 
-// run refreshes neighbouring pages. Those that QEMU has never touched are zero, and stay untouched.
+// refreshRun refreshes a run of consecutive pages. Pages that QEMU has never touched are zero; they
+// are not read, so that they stay unallocated.
 func (m *VideoMirror) run(at, size int, present bool, written func(int64)) error {
 	if present {
 		if err := m.fetch(at, size); err != nil {
@@ -127,8 +128,9 @@ func (m *VideoMirror) run(at, size int, present bool, written func(int64)) error
 	return nil
 }
 
-// fetch reads a part of the screen's memory. process_vm_readv copies once where /proc/PID/mem copies
-// twice, but it knows only the process's number, so one more byte proves that QEMU still has that.
+// fetch reads part of the video memory into m.readBuf. process_vm_readv copies once where
+// /proc/PID/mem copies twice, but it addresses the process by PID. Reading one more byte through
+// the open file proves that the PID is still QEMU's.
 func (m *VideoMirror) fetch(at, size int) error {
 	address := m.address + uint64(at)
 	local := []unix.Iovec{{Base: &m.read[0], Len: uint64(size)}}
@@ -139,12 +141,13 @@ func (m *VideoMirror) fetch(at, size int) error {
 	return err
 }
 
-// there says whether a page has memory, by the entries of its part.
+// isPageAllocated reports whether the page at offset is present or swapped, given the pagemap
+// entries from offset 0.
 func there(entries []byte, offset int) bool {
 	return binary.LittleEndian.Uint64(entries[offset/videoPage*8:])&(pagePresent|pageSwapped) != 0
 }
 
-// Close lets go of the files; the copy stays.
+// Close closes the files. The copy remains in the memory file.
 func (m *VideoMirror) Close() (err error) {
 	for _, f := range []*os.File{m.process, m.pagemap, m.file} {
 		if f != nil {
@@ -154,7 +157,7 @@ func (m *VideoMirror) Close() (err error) {
 	return err
 }
 
-// Read gives the copy behind offset in a memory file.
+// ReadVRAMCopy returns the copy of the video memory at offset in a memory file.
 func Read(file string, offset, size int64) ([]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {

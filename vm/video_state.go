@@ -6,36 +6,36 @@ import (
 	"fmt"
 )
 
-// Words of QEMU's migration stream, big-endian; migration/savevm.c and ram.c.
+// Constants of QEMU's migration stream, which is big-endian; see migration/savevm.c and ram.c.
 const (
 	magic         = 0x5145564d
 	version       = 3
-	videoHeader   = 8 // bytes: magic and version
+	videoHeader   = 8 // magic and version, in bytes
 	sectionFull   = 0x04
 	sectionFooter = 0x7e
-	sectionID     = 0x7fffffff // QEMU counts its own from 0
+	sectionID     = 0x7fffffff // unused by QEMU, which counts from 0
 	memoryVersion = 4
 
-	flagZero     = 0x02 // a page of one byte
-	flagSizes    = 0x04 // what blocks there are
+	flagZero     = 0x02 // a page filled with a single byte value
+	flagSizes    = 0x04 // the list of RAM blocks and their sizes
 	flagPage     = 0x08
 	flagEnd      = 0x10
-	flagContinue = 0x20 // the same block as before
+	flagContinue = 0x20 // same block as the previous page
 )
 
-// errState: not a device state of QEMU's.
+// errNotDeviceState means that the data is not a QEMU migration stream.
 var errState = errors.New("not a QEMU device state")
 
 var videoZeroes [videoPage]byte
 
-// Insert gives a device state that has the content of a block of QEMU's memory
-// too, as QEMU itself writes it in a migration: first of all, for devices
-// look at it when they are loaded. Other blocks stay as they are.
+// InsertRAMBlock returns state with a RAM section that holds the full content of one RAM block, in
+// the format of a migration. The section comes first, because devices read the memory while they
+// load. Other blocks are unaffected.
 func Insert(state []byte, block string, content []byte) ([]byte, error) {
 	return insert(state, block, content, true)
 }
 
-// InsertBeginning is Insert for the first pages of a block.
+// insertRAMBlockPrefix is like InsertRAMBlock for only the first pages of a block.
 func InsertBeginning(state []byte, block string, content []byte) ([]byte, error) {
 	return insert(state, block, content, false)
 }
@@ -52,7 +52,7 @@ func insert(state []byte, block string, content []byte, whole bool) ([]byte, err
 	out = append(out, sectionFull)
 	out = binary.BigEndian.AppendUint32(out, sectionID)
 	out = name(out, "ram")
-	out = binary.BigEndian.AppendUint32(out, 0) // the instance
+	out = binary.BigEndian.AppendUint32(out, 0) // instance ID
 	out = binary.BigEndian.AppendUint32(out, memoryVersion)
 	if whole {
 		out = binary.BigEndian.AppendUint64(out, uint64(len(content))|flagSizes)

@@ -17,10 +17,10 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// patience is how long a QEMU may take for anything, on a machine that is busy.
+// qemuTimeout limits any wait for QEMU. It is generous because the test host may be busy.
 const patience = time.Minute
 
-// guest is a real QEMU with a screen, that runs its firmware.
+// guest is a real QEMU with a display, running only its firmware.
 type guest struct {
 	spec    vm.Spec
 	layout  vm.Layout
@@ -66,7 +66,7 @@ func launch(t *testing.T, o vm.Options) *guest {
 	return g
 }
 
-// await tries until it succeeds.
+// await retries try until it succeeds, and fails the test after qemuTimeout.
 func await(t *testing.T, try func() error) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -86,7 +86,7 @@ func (g *guest) open(ctx context.Context) (*vm.VideoMirror, error) {
 	return vm.VideoOpen(ctx, g.monitor, g.pid, "vga0", g.layout.RAM(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))
 }
 
-// copied is the screen's memory as the memory file has it.
+// copied refreshes the mirror and returns the video memory as stored in the memory file.
 func (g *guest) copied(t *testing.T, m *vm.VideoMirror) []byte {
 	t.Helper()
 	if err := m.Refresh(func(int64) {}); err != nil {
@@ -101,7 +101,7 @@ func (g *guest) copied(t *testing.T, m *vm.VideoMirror) []byte {
 
 func blank(content []byte) bool { return bytes.Count(content, []byte{0}) == len(content) }
 
-// pixels is what the screen shows.
+// pixels returns a hash of a screenshot.
 func (g *guest) pixels(t *testing.T) [32]byte {
 	t.Helper()
 	path := filepath.Join(g.layout.State, "screen.ppm")
@@ -115,8 +115,8 @@ func (g *guest) pixels(t *testing.T) [32]byte {
 	return sha256.Sum256(data)
 }
 
-// draw writes to the screen's memory behind the guest's back: rows of pages, some
-// random, some zero, up to the last one.
+// draw writes random pages directly into the video memory. They form runs with gaps, and include
+// the last page.
 func (g *guest) draw(t *testing.T, m *vm.VideoMirror) {
 	t.Helper()
 	memory, address, size := m.Where()
@@ -136,8 +136,8 @@ func (g *guest) draw(t *testing.T, m *vm.VideoMirror) {
 	}
 }
 
-// TestScreenSurvives saves a guest and loads it elsewhere: its screen's memory is
-// the same to the last byte, and so are the pixels.
+// TestScreenSurvives checks that the video memory and the displayed pixels are identical after a
+// guest is saved and loaded into another QEMU.
 func TestScreenSurvives(t *testing.T) {
 	ctx := t.Context()
 	from := launch(t, vm.Options{Paused: true})
@@ -150,7 +150,7 @@ func TestScreenSurvives(t *testing.T) {
 	var m *vm.VideoMirror
 	await(t, func() (err error) { m, err = from.open(ctx); return err })
 	defer m.Close()
-	// The firmware's words are on the screen.
+	// Wait for the firmware's text to appear on the screen.
 	await(t, func() error {
 		if blank(from.copied(t, m)) {
 			return errors.New("nothing is on the screen")
@@ -200,8 +200,8 @@ func TestScreenSurvives(t *testing.T) {
 	to.reboot(t, there)
 }
 
-// reboot resets the guest: no state holds the VGA's firmware, and yet its words
-// are on the screen again.
+// reboot resets the guest and checks that the firmware's text reappears, although the device state
+// does not contain the VGA's ROM.
 func (g *guest) reboot(t *testing.T, m *vm.VideoMirror) {
 	t.Helper()
 	memory, address, size := m.Where()
@@ -221,7 +221,7 @@ func (g *guest) reboot(t *testing.T, m *vm.VideoMirror) {
 	})
 }
 
-// rewrite changes a file that QEMU has open.
+// rewrite overwrites a file in place, because QEMU has it open.
 func rewrite(path string, data []byte) error {
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -231,7 +231,8 @@ func rewrite(path string, data []byte) error {
 	return errors.Join(err, file.Close())
 }
 
-// TestRefreshKeepsUp follows what is drawn, and knows what an earlier one copied.
+// TestRefreshKeepsUp checks that Refresh picks up changes, and that a new mirror corrects the copy
+// left by an earlier one.
 func TestRefreshKeepsUp(t *testing.T) {
 	g := launch(t, vm.Options{})
 	var m *vm.VideoMirror
@@ -242,7 +243,7 @@ func TestRefreshKeepsUp(t *testing.T) {
 	g.copied(t, m)
 	g.draw(t, m)
 	first := g.copied(t, m)
-	// What a former agent has copied, and is no more so, goes.
+	// Stale data from an earlier agent must be overwritten.
 	stale := bytes.Repeat([]byte{1}, vm.Page)
 	copied, offset := m.Copy()
 	if _, err := copied.WriteAt(stale, offset+7*vm.Page); err != nil {

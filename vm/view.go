@@ -1,6 +1,6 @@
 package vm
 
-// Views are the machine's disks as they are at one instant, while the guest writes on.
+// DiskViews returns the DiskViews for point-in-time captures of the running machine's disks.
 func (m *Machine) Views() (views Views) {
 	for i := range m.Spec().Disks {
 		views = append(views, m.disk(i))

@@ -6,7 +6,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// watcher is the goroutine that follows a guest: it owns the tracker.
+// watcher is the goroutine that turns a machine's QMP events into Events. It owns the
+// runStateTracker.
 type watcher struct {
 	machine *Machine
 	events  <-chan qmp.Event
@@ -27,7 +28,7 @@ func (w *watcher) run() {
 			return
 		case e, ok := <-w.events:
 			if !ok {
-				// QEMU's end shows here first, most often.
+				// Usually this is the first sign that QEMU has exited.
 				w.events = nil
 				lost.Reset(lastWords)
 				continue
@@ -38,8 +39,8 @@ func (w *watcher) run() {
 			case w.tracker.State == w.tracker.Reported:
 				settled.Stop()
 			case w.tracker.State == StateRunning:
-				// At once: checkpoints stop the guest again and again, perhaps
-				// faster than anything settles.
+				// Report this immediately, because checkpoints may pause the guest again before the
+				// debounce timer fires.
 				settled.Stop()
 				w.tracker.Changed()
 				w.publish(Event{Kind: EventRunState, Time: time.Now()})
@@ -57,7 +58,7 @@ func (w *watcher) run() {
 	}
 }
 
-// stopped is a timer that has not been set.
+// newStoppedTimer returns a timer that is not running.
 func stopped() *time.Timer {
 	t := time.NewTimer(time.Hour)
 	t.Stop()
@@ -70,7 +71,7 @@ func (w *watcher) take(e qmp.Event) {
 	}
 }
 
-// drain reads the events that QEMU sent before its end.
+// drain processes the events that QEMU sent before it exited.
 func (w *watcher) drain() {
 	late := time.NewTimer(lastWords)
 	defer late.Stop()

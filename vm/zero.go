@@ -10,8 +10,8 @@ import (
 	"vmctl/vm/parse"
 )
 
-// notZero are the numbers of a spec whose 0 would mean the default, because a
-// field that nobody gave is 0, too: whoever writes 0 wants something else.
+// nonZeroFields maps the spec fields that must not be set to 0, by section, to their defaults. An
+// explicit 0 cannot be distinguished from an unset field and would silently select the default.
 var notZero = map[string]map[string]string{
 	"":           {"cpus": "1", "queues": "one for each vCPU", "memory": defaultMemory.String()},
 	"protection": {"interval_seconds": number(defaultInterval), "latency_seconds": number(defaultLatency)},
@@ -21,11 +21,12 @@ var notZero = map[string]map[string]string{
 
 func number(n float64) string { return strconv.FormatFloat(n, 'g', -1, 64) }
 
-// zeroes lists the zeroes of a spec, or of a change of one, that cannot be meant.
+// zeroValueProblems returns a problem for each explicit 0 in a spec, or a partial spec, that would
+// select a default.
 func zeroes(data []byte) (problems []string) {
 	var document yaml.Node
 	if parse.Unmarshal(data, &document) != nil || len(document.Content) != 1 {
-		return nil // the decoder says what is wrong
+		return nil // the decoder reports syntax errors
 	}
 	top := document.Content[0]
 	for section, fields := range notZero {
@@ -50,7 +51,7 @@ func zeroes(data []byte) (problems []string) {
 	return problems
 }
 
-// under is the value of a mapping's key; nil: there is none.
+// yamlValue returns the value of key in a YAML mapping, or nil if there is none.
 func under(mapping *yaml.Node, key string) *yaml.Node {
 	if mapping == nil || mapping.Kind != yaml.MappingNode {
 		return nil
@@ -63,7 +64,7 @@ func under(mapping *yaml.Node, key string) *yaml.Node {
 	return nil
 }
 
-// isZero says whether a value is a number, or a size, of nothing.
+// isZeroScalar reports whether a YAML value is a number, duration or size of zero.
 func isZero(value *yaml.Node) bool {
 	if value == nil || value.Kind != yaml.ScalarNode {
 		return false

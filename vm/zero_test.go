@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestZeroIsNoDefault: a 0 that would mean the default in silence is refused, in
-// a spec and in a change of one, and says what the default is.
+// TestExplicitZeroIsRejected checks that a 0 which would silently select the default is rejected,
+// in a spec and in a change, and that the error names the default.
 func TestZeroIsNoDefault(t *testing.T) {
 	for _, test := range []struct{ text, say string }{
 		{"cpus: 0", "line 1: cpus: use more than 0; 1 is the default"},
@@ -21,11 +21,11 @@ func TestZeroIsNoDefault(t *testing.T) {
 		{"recovery:\n  backoff_seconds: 0", "line 2: recovery backoff_seconds: use more than 0; 5 is"},
 		{"{\"recovery\": {\"settle_seconds\": -0}}", "recovery settle_seconds: use more than 0; 60 is"},
 		{"disks: [{size: 1G}, {image: /x, size: 0}]", "a disk's size: use more than 0"},
-		{"{cpus: 0, recovery: {attempts: 0}}", "bad spec"}, // both are told
-		{"protection: {resync_rate: 0}", ""},               // these have a meaning of 0
+		{"{cpus: 0, recovery: {attempts: 0}}", "bad spec"}, // both problems are reported
+		{"protection: {resync_rate: 0}", ""},               // 0 is meaningful for these fields
 		{"recovery: {priority: 0}", ""},
 		{"{cpus: 2, restart: {backoff_seconds: 0.5}}", ""},
-		{"cpus:", ""}, // nothing was said
+		{"cpus:", ""}, // no value given
 	} {
 		_, parsed := ParseSpec([]byte(test.text))
 		_, changed := ChangeSpec(Spec{Name: "web", CPUs: 2}, []byte(test.text))
