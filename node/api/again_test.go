@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// TestCallsShareAConnection, also after a long answer: who waits for a guest asks often.
+// TestCallsShareAConnection checks that the client reuses its connection, even after a long
+// response. Callers that wait for a guest poll frequently.
 func TestCallsShareAConnection(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_ = json.NewEncoder(w).Encode(VM{Name: "web", Reason: strings.Repeat("x", 8000)})

@@ -5,13 +5,14 @@ import (
 	"net/http"
 )
 
-// NodeAlarms are those that stand on one node.
+// NodeAlarms lists the active alarms of one node.
 type NodeAlarms struct {
 	Node   string  `json:"node"`
 	Alarms []Alarm `json:"alarms"`
 }
 
-// Alarmer knows the alarms of this node and, unless here is set, of the other one if that answers.
+// Alarmer lists active alarms. Standing returns the alarms of this node and of a reachable peer. If
+// here is true, it does not ask the peer.
 type Alarmer interface {
 	Standing(ctx context.Context, here bool) []NodeAlarms
 }
@@ -22,7 +23,7 @@ func (b *Backend) alarmRoutes(mux *routes) {
 	}))
 }
 
-// StandingAlarms asks an Alarmer.
+// StandingAlarms returns the active alarms of both nodes.
 func StandingAlarms(ctx context.Context, c *Client) (out []NodeAlarms, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/alarms", nil, &out)
 }

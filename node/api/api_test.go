@@ -167,8 +167,8 @@ func TestBadRequests(t *testing.T) {
 	}
 }
 
-// A name that is a step of a path must not become another call: a POST that is
-// redirected turns into a GET that succeeds.
+// TestDotSegmentNamesAreRejected checks that an empty name, "." or ".." cannot turn into a
+// different call. A redirected POST would become a GET that succeeds.
 func TestNamesThatAreSteps(t *testing.T) {
 	f := &fake{vm: VM{Name: "start"}}
 	c := clientOf(t, serve(t, f))
@@ -193,7 +193,7 @@ func TestNamesThatAreSteps(t *testing.T) {
 	}
 }
 
-// codeOf is AsError for an error that may be nil.
+// asErrorOrZero is like AsError, but returns a zero Error if err is nil.
 func codeOf(err error) *Error {
 	if err == nil {
 		return &Error{}
@@ -209,8 +209,8 @@ func TestNoAgent(t *testing.T) {
 	}
 }
 
-// A call that the agent's end interrupted is not done, even one without a
-// result.
+// TestAgentStopsDuringCall checks that a call interrupted by the agent's shutdown fails, even if
+// the call has no result.
 func TestAgentStopsDuringCall(t *testing.T) {
 	f := &fake{block: make(chan struct{})}
 	socket := filepath.Join(t.TempDir(), "s")
@@ -260,7 +260,7 @@ func TestDefectsStayInside(t *testing.T) {
 	if _, err := c.VM(t.Context(), "web"); codeOf(err).Code != Failed {
 		t.Errorf("a value that has no JSON: %v", err)
 	}
-	f.console = nil // calling it panics
+	f.console = nil // calling the nil function panics
 	if _, err := c.Console(t.Context(), "web"); codeOf(err).Code != Failed || strings.Contains(err.Error(), "goroutine") {
 		t.Errorf("a panic: %v", err)
 	}
@@ -270,7 +270,7 @@ func TestDefectsStayInside(t *testing.T) {
 	}
 }
 
-// raw makes a request without the client's help.
+// rawRequest sends a request without using Client, and returns the response and its body.
 func raw(t *testing.T, socket, method, path, body string) (*http.Response, string) {
 	t.Helper()
 	request, err := http.NewRequestWithContext(t.Context(), method, "http://a"+path, strings.NewReader(body))
@@ -289,7 +289,7 @@ func raw(t *testing.T, socket, method, path, body string) (*http.Response, strin
 	return response, string(data)
 }
 
-// forcing is a client whose calls have force.
+// withForce returns a copy of c with Force set.
 func forcing(c *Client) *Client {
 	f := *c
 	f.Force = true

@@ -10,24 +10,25 @@ import (
 	"vmctl/vm"
 )
 
-// Machines makes, shows and removes guests.
+// Machines creates, changes, lists and removes guests.
 type Machines interface {
-	// force skips the checks of failover capacity, disk space and MAC addresses in Create and Change.
+	// In Create and Change, force skips the checks of failover capacity, disk space and MAC
+	// addresses.
 	Create(ctx context.Context, spec vm.Spec, force bool) (VM, error)
 	Change(ctx context.Context, name string, change []byte, force bool) (VM, error)
 	List(ctx context.Context) ([]VM, error)
 	Show(ctx context.Context, name string) (VM, error)
 	Remove(ctx context.Context, name string, force bool) error
-	// RemoveKept removes old disks that a former owner has kept: on both nodes, or
-	// only on this one if here is true.
+	// RemoveKept deletes the diverged disks that a former owner retained: on both nodes, or only on
+	// this node if here is true.
 	RemoveKept(ctx context.Context, name string, epoch uint64, here bool) error
 }
 
-// Verb is something done to a guest.
+// Verb is a lifecycle operation on a guest.
 type Verb string
 
-// The verbs. Stop asks the guest to shut down, and kills it if it takes too long.
-// Kill stops it at once.
+// Lifecycle operations. Stop requests a graceful shutdown and kills the guest after a timeout. Kill
+// powers the guest off immediately.
 const (
 	Start   Verb = "start"
 	Stop    Verb = "stop"
@@ -37,22 +38,22 @@ const (
 	Unpause Verb = "unpause"
 )
 
-// Option says how a verb is done.
+// Option holds the parameters of a lifecycle operation.
 type Option struct {
-	Bound time.Duration // how long a stop may take before the guest is killed; 0: the default
-	Force bool          // skip the failover capacity check of a start
+	Bound time.Duration // timeout of Stop before the guest is killed; 0 means the default
+	Force bool          // skip the failover capacity check of Start
 }
 
-// Operator runs guests.
+// Operator controls the lifecycle of guests and gives access to their consoles.
 type Operator interface {
 	Act(ctx context.Context, name string, verb Verb, option Option) (VM, error)
-	// Console leads to the serial line, or to the screen, which speaks VNC.
+	// Console connects to the guest's serial console or, if screen is set, to its VNC server.
 	Console(ctx context.Context, name string, screen bool) (io.ReadWriteCloser, error)
 	SerialLog(ctx context.Context, name string) (path string, err error)
 	Promote(ctx context.Context, name string, confirmPeerOff bool) (VM, error)
 }
 
-// Clusters makes and changes the cluster.
+// Clusters manages cluster membership.
 type Clusters interface {
 	Init(ctx context.Context, name string) (Cluster, error)
 	NewToken(ctx context.Context) (Token, error)
@@ -61,44 +62,45 @@ type Clusters interface {
 	Cluster(ctx context.Context) (Cluster, error)
 }
 
-// Witnesses adds and removes the third voter.
+// Witnesses adds and removes the cluster's witness.
 type Witnesses interface {
 	AddWitness(ctx context.Context, addr, token string) (Witness, error)
 	RemoveWitness(ctx context.Context) error
 }
 
-// Thirds sets the third vote of a pair without a witness: fencing, bias or none.
+// Thirds configures quorum: the tiebreaker of a pair without a witness (fencing, bias or none) and
+// the lease duration.
 type Thirds interface {
 	SetMode(ctx context.Context, change ModeChange) (Cluster, error)
 	SetLease(ctx context.Context, change LeaseChange) (Cluster, error)
 	CheckFence(ctx context.Context) (FenceCheck, error)
 }
 
-// Observer answers questions about the state of the node and its guests.
+// Observer reports the state of the node and its guests.
 type Observer interface {
 	Status(ctx context.Context) (Status, error)
 	HA(ctx context.Context) (HAStatus, error)
 	Why(ctx context.Context, name string) (Why, error)
-	// Events yields the events that the filter selects. With Follow it continues
-	// with new events until ctx ends.
+	// Events yields the events that match filter. If filter.Follow is set, it continues with new
+	// events until ctx is done.
 	Events(ctx context.Context, filter EventFilter) iter.Seq2[Event, error]
 }
 
-// Hosts puts the node in and out of service.
+// Hosts takes the node out of service and returns it to service.
 type Hosts interface {
 	Maintenance(ctx context.Context, on bool) (Maintenance, error)
-	// Emptying says how far either of them is.
+	// Emptying returns the progress of a drain for maintenance or shutdown.
 	Emptying(ctx context.Context) (Emptying, error)
-	// Shutdown empties the node; then its agent ends.
+	// Shutdown drains the node and then stops its agent.
 	Shutdown(ctx context.Context) (Shutdown, error)
 	// NotifyTest sends a test notification to every target.
 	NotifyTest(ctx context.Context) ([]NotifyTest, error)
 }
 
-// Registrar takes back guests whose files are on this node although it does not know them.
+// Registrar re-registers guests that have files on this node but no record.
 type Registrar interface {
 	Unregistered(ctx context.Context) ([]Unregistered, error)
-	// Register makes a stopped guest of the files. guest is a UUID, or a name.
+	// Register creates a stopped guest from the files. guest is a UUID or a name.
 	Register(ctx context.Context, guest string, option Registration) (VM, error)
 }
 
@@ -106,13 +108,14 @@ type Registrar interface {
 type EventFilter struct {
 	VM     string
 	Since  time.Time
-	After  uint64 // only events with a higher sequence number
+	After  uint64 // select only events with a higher sequence number
 	Follow bool
-	Peer   bool // those of the other node, which has to be reachable
+	Peer   bool // read the peer's event log; the peer must be reachable
 }
 
-// Router says where a request about a guest must go: nil for here, a transport
-// to the peer for a guest that the peer owns, an error if that is unreachable.
+// Router locates the node that must serve a request about a guest. Route returns nil if this node
+// serves the request, a transport to the peer if the peer owns the guest, and an error if that peer
+// is unreachable.
 type Router interface {
 	Route(name string) (http.RoundTripper, error)
 }

@@ -7,242 +7,253 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// BackupPlace is where backups are kept.
+// BackupPlace describes a backup target.
 type BackupPlace struct {
 	Name   string `json:"name"`
 	URL    string `json:"url"`
 	Sealed bool   `json:"sealed"`
-	// New: the repository was just made. Key is shown then, and never again.
+	// New is set if the repository was just created. Key is returned only then.
 	New bool   `json:"new,omitempty"`
 	Key string `json:"key,omitempty"`
-	// Reason is why the place cannot be used at present; empty: it can.
+	// Reason explains why the target is unavailable. It is empty if the target is usable.
 	Reason   string   `json:"reason,omitempty"`
-	ReadOnly bool     `json:"read_only,omitempty"` // backups can be restored, and none made
-	Backups  int      `json:"backups"`             // that are there; not known while there is a reason
+	ReadOnly bool     `json:"read_only,omitempty"` // backups can be restored but not created
+	Backups  int      `json:"backups"`             // number of backups; unknown while Reason is set
 	Warnings []string `json:"warnings,omitempty"`
-	// LeftBytes is what it can still take; left out if nobody knows. LimitBytes is its user's bound.
+	// LeftBytes is the target's free space, omitted if unknown. LimitBytes is the quota that the
+	// user has set.
 	LeftBytes  *int64 `json:"left_bytes,omitempty"`
 	LimitBytes int64  `json:"limit_bytes,omitempty"`
 
 	Plans []BackupPlan `json:"plans,omitempty"`
 }
 
-// BackupPlan says when guests are backed up to a place by themselves, and how many of their
-// backups stay.
+// BackupPlan is the backup schedule and retention policy for a target.
 type BackupPlan struct {
-	VM       string     `json:"vm"`       // empty: all guests that have no plan of their own there
-	Schedule string     `json:"schedule"` // empty: by hand
+	VM       string     `json:"vm"`       // empty means all guests without their own plan on this target
+	Schedule string     `json:"schedule"` // empty means manual backups only
 	Keep     BackupKeep `json:"keep"`
 	NoMemory bool       `json:"no_memory,omitempty"`
-	Quiesce  bool       `json:"quiesce,omitempty"` // where the guest's agent answers
-	Off      bool       `json:"off,omitempty"`     // in a request: there is to be none
+	Quiesce  bool       `json:"quiesce,omitempty"` // applies if the guest agent responds
+	Off      bool       `json:"off,omitempty"`     // in a request, removes the plan
 }
 
-// BackupKeep says how many backups of a guest stay: the last ones, and the last one of each of
-// the last hours, days, weeks, months and years. -1 is no bound. Without any all stay.
+// BackupKeep is a retention policy: how many of a guest's latest, hourly, daily, weekly, monthly
+// and yearly backups are retained. A count of -1 means unlimited. An empty policy retains all
+// backups.
 type BackupKeep = schedule.Policy
 
-// MostCA is the limit on the size of a bucket's CA certificates, which both nodes store.
+// MostCA is the maximum size in bytes of a bucket's CA certificates, which both nodes store.
 const MostCA = 64 << 10
 
-// BackupPlaceOptions are what is needed to use a place. Keys are never told again.
+// BackupPlaceOptions holds the location and credentials of a backup target. The API never returns
+// these keys.
 type BackupPlaceOptions struct {
 	Name      string `json:"name"`
 	URL       string `json:"url"`           // dir:PATH or s3:URL
-	Key       string `json:"key,omitempty"` // empty: a new repository gets a new one
+	Key       string `json:"key,omitempty"` // if empty, a key is generated for a new repository
 	AccessKey string `json:"access_key,omitempty"`
 	SecretKey string `json:"secret_key,omitempty"`
 	Region    string `json:"region,omitempty"`
 
-	SessionToken string `json:"session_token,omitempty"` // of a temporary access key
-	CA           string `json:"ca,omitempty"`            // certificates in PEM, up to MostCA bytes, that are trusted besides the host's
+	SessionToken string `json:"session_token,omitempty"` // for a temporary access key
+	CA           string `json:"ca,omitempty"`            // PEM certificates trusted in addition to the host's; at most MostCA bytes
 
-	LimitBytes int64 `json:"limit_bytes,omitempty"` // that backups may take there; 0: no bound
+	LimitBytes int64 `json:"limit_bytes,omitempty"` // quota for backups on the target; 0 means unlimited
 }
 
-// Backup is a guest as it was at one instant, kept in a place.
+// Backup describes a point-in-time copy of a guest on a backup target.
 type Backup struct {
-	VM          string `json:"vm"` // name of the guest then
+	VM          string `json:"vm"` // guest name at the time of the backup
 	UUID        string `json:"uuid"`
 	ID          string `json:"id"`
 	Place       string `json:"place"`
-	Node        string `json:"node"` // that took it
+	Node        string `json:"node"` // node that took the backup
 	Time        Time   `json:"time"`
 	Description string `json:"description"`
-	State       string `json:"state"`    // of the guest then
-	Memory      bool   `json:"memory"`   // it goes on where it was; else it boots
-	Quiesced    bool   `json:"quiesced"` // its file systems were frozen for it
-	Bytes       int64  `json:"bytes"`    // of its content
-	// StoredBytes is what it has added to the place.
+	State       string `json:"state"`    // guest state at the time of the backup
+	Memory      bool   `json:"memory"`   // includes RAM, so a restore resumes instead of booting
+	Quiesced    bool   `json:"quiesced"` // the guest's file systems were frozen
+	Bytes       int64  `json:"bytes"`    // logical size
+	// StoredBytes is the amount of data that this backup added to the target.
 	StoredBytes int64          `json:"stored_bytes"`
 	Disks       []SnapshotDisk `json:"disks"`
 
-	// Origin is the name of the cluster that wrote it, or of the node if that was in none. Origin and
-	// OriginID are "unknown" for a foreign backup of a version that recorded no origin.
+	// Origin is the name of the cluster that wrote the backup, or of the node if it was not in a
+	// cluster. Origin and OriginID are "unknown" for a foreign backup from a release that recorded
+	// no origin.
 	Origin   string `json:"origin"`
 	OriginID string `json:"origin_id"`
-	Foreign  bool   `json:"foreign"` // another cluster wrote it
+	Foreign  bool   `json:"foreign"` // written by another cluster
 }
 
-// BackupList is what is in the places that can be reached. Away says of the others why not.
+// BackupList holds the backups on all reachable targets. Away maps each unreachable target to the
+// reason.
 type BackupList struct {
 	Backups []Backup          `json:"backups"`
 	Away    map[string]string `json:"away,omitempty"`
 
-	Warnings []string `json:"warnings,omitempty"` // about backups that are missing
+	Warnings []string `json:"warnings,omitempty"` // warnings about missing backups
 }
 
-// BackupWork is how far something done with a backup is, or how it ended. The phases are
-// those of a SnapshotWork, and BackupCopying.
+// BackupWork is the progress or result of a backup operation. Its phases are those of SnapshotWork,
+// plus BackupCopying.
 type BackupWork struct {
 	SnapshotWork
 	Place  string  `json:"place"`
-	Backup *Backup `json:"backup,omitempty"` // that there is at the end, or that was used
+	Backup *Backup `json:"backup,omitempty"` // the backup that was created or used
 
 	Check  *BackupCheck  `json:"check,omitempty"`
 	Pruned *BackupPruned `json:"pruned,omitempty"`
 	Trial  *BackupTrial  `json:"trial,omitempty"`
 }
 
-// BackupTestOptions say which backup is started, and what shows that it works.
+// BackupTestOptions selects the backup for a restore test and defines when the test passes.
 type BackupTestOptions struct {
-	ID    string `json:"id,omitempty"`    // as in BackupRestoreOptions
-	Place string `json:"place,omitempty"` // the same
+	ID    string `json:"id,omitempty"`    // see BackupRestoreOptions
+	Place string `json:"place,omitempty"` // see BackupRestoreOptions
 
-	Origin string `json:"origin,omitempty"` // the same
-	// Console is what the guest writes there when it is up; empty: "login:". The answer of its
-	// guest agent will do, too.
+	Origin string `json:"origin,omitempty"` // see BackupRestoreOptions
+	// Console is the console output that shows that the guest is up; the default is "login:". A
+	// response from the guest agent also passes the test.
 	Console        string  `json:"console,omitempty"`
-	TimeoutSeconds float64 `json:"timeout_seconds,omitempty"` // 0: 10 minutes
+	TimeoutSeconds float64 `json:"timeout_seconds,omitempty"` // 0 means 10 minutes
 	Force          bool    `json:"force,omitempty"`           // skip the checks of memory and disk space
 }
 
-// BackupCheck is what a check of a place has found.
+// BackupCheck is the result of an integrity check of a backup target.
 type BackupCheck struct {
 	Backups   int      `json:"backups"`
 	ReadBytes int64    `json:"read_bytes"`
-	Damaged   int      `json:"damaged"` // blocks
-	Healed    int      `json:"healed"`  // of them
-	Broken    []string `json:"broken"`  // backups that cannot be read whole, and what of them
-	// ReadOnly: the place takes nothing, so nothing was healed.
+	Damaged   int      `json:"damaged"` // number of damaged blocks
+	Healed    int      `json:"healed"`  // number of damaged blocks that were repaired
+	Broken    []string `json:"broken"`  // backups that are not fully readable, with the affected parts
+	// ReadOnly is set if the target rejects writes, so nothing was repaired.
 	ReadOnly bool `json:"read_only,omitempty"`
-	// Incomplete: the place lacks records or packs, and is not pruned until they are back or their loss is
-	// accepted.
+	// Incomplete is set if records or packs are missing from the target. The target is not pruned
+	// until they are restored or their loss is accepted.
 	Incomplete bool     `json:"incomplete,omitempty"`
-	Accepted   []string `json:"accepted,omitempty"` // the losses that this check has accepted
+	Accepted   []string `json:"accepted,omitempty"` // losses that this check accepted
 	Warnings   []string `json:"warnings,omitempty"`
 }
 
-// BackupPruned is what was removed from a place.
+// BackupPruned is the result of pruning a backup target.
 type BackupPruned struct {
 	Removed []Backup `json:"removed"`
 	Kept    int      `json:"kept"`
-	// OtherOrigins is how many of the kept backups were left alone because of their origin.
+	// OtherOrigins is the number of retained backups that were skipped because of their origin.
 	OtherOrigins int `json:"other_origins,omitempty"`
-	// FreedBytes are free now, WaitingBytes later: somebody writes there.
+	// FreedBytes is the space that was freed. WaitingBytes will be freed later, because another
+	// writer is using the target.
 	FreedBytes   int64 `json:"freed_bytes"`
 	WaitingBytes int64 `json:"waiting_bytes"`
 }
 
-// BackupCheckOptions say how much is read.
+// BackupCheckOptions holds the parameters of an integrity check.
 type BackupCheckOptions struct {
-	ReadData bool `json:"read_data"` // all, not only what is needed to know that everything is there
-	// AcceptLoss gives up the records and packs that are missing, so that the place can be pruned again.
+	ReadData bool `json:"read_data"` // read all data instead of only checking that it exists
+	// AcceptLoss writes off the missing records and packs, so that the target can be pruned again.
 	AcceptLoss bool `json:"accept_loss,omitempty"`
 }
 
-// BackupPruneOptions say what stays.
+// BackupPruneOptions selects the backups to prune and the retention policy.
 type BackupPruneOptions struct {
-	VM     string     `json:"vm,omitempty"` // empty: of all guests
-	Keep   BackupKeep `json:"keep"`         // empty: as the plans say
+	VM     string     `json:"vm,omitempty"` // empty means all guests
+	Keep   BackupKeep `json:"keep"`         // empty means the policy of each plan
 	DryRun bool       `json:"dry_run,omitempty"`
-	// Origin is the name or ID of the origin whose backups are pruned, or "all". Empty: this cluster.
+	// Origin is the name or ID of the origin whose backups are pruned, or "all". The default is
+	// this cluster.
 	Origin string `json:"origin,omitempty"`
 }
 
-// BackupCopying: the guest is kept on its host, and is brought to the place or from there.
+// BackupCopying is the phase that transfers data between the host's snapshot store and the backup
+// target.
 const BackupCopying = "copying"
 
-// BackupPruning: what is not to stay is removed from a place.
+// BackupPruning is the phase that removes expired backups from a target.
 const BackupPruning = "pruning"
 
-// GuestBackup is what is known of a guest's backups without a look at the places.
+// GuestBackup is a guest's backup status as recorded locally, without contacting any target.
 type GuestBackup struct {
-	Place      string   `json:"place"` // that has the newest; empty: there is none
-	Time       *Time    `json:"time"`  // of the guest in it
+	Place      string   `json:"place"` // target with the newest backup; empty if there is none
+	Time       *Time    `json:"time"`  // capture time of the newest backup
 	AgeSeconds *float64 `json:"age_seconds"`
-	// Waiting are the places that a backup is still to be copied to.
+	// Waiting lists the targets to which a backup has yet to be copied.
 	Waiting []string `json:"waiting,omitempty"`
-	// Tried is the newest backup that was started to see whether it works; null: none was.
+	// Tried is the restore test of the newest backup that was tested, or null if none was.
 	Tried *BackupTrial `json:"tried"`
-	// Unscheduled: the guest was restored from another cluster's backup, and has no schedule here.
+	// Unscheduled is set if the guest was restored from another cluster's backup and has no
+	// schedule in this cluster.
 	Unscheduled bool `json:"unscheduled,omitempty"`
 }
 
-// BackupTrial is a backup that was started to see whether it works.
+// BackupTrial is the result of a restore test, which starts a guest from a backup.
 type BackupTrial struct {
 	ID    string `json:"id"`
 	Place string `json:"place"`
-	Made  Time   `json:"made"` // when the guest was as the backup has it
+	Made  Time   `json:"made"` // capture time of the backup
 	Time  Time   `json:"time"`
-	// Seconds from the start to the first word.
+	// Seconds is the time from the start until the guest first responded.
 	Seconds float64 `json:"seconds"`
-	Failed  string  `json:"failed,omitempty"` // why it does not work; empty: it does
+	Failed  string  `json:"failed,omitempty"` // reason for the failure; empty if the test passed
 }
 
-// BackupOptions say how a backup is made.
+// BackupOptions holds the parameters for taking a backup.
 type BackupOptions struct {
 	Place       string `json:"place"`
 	Description string `json:"description,omitempty"`
 	NoMemory    bool   `json:"no_memory,omitempty"`
-	Quiesce     bool   `json:"quiesce,omitempty"` // have the guest's agent freeze its file systems meanwhile
+	Quiesce     bool   `json:"quiesce,omitempty"` // freeze the file systems through the guest agent
 }
 
-// BackupRemoveOptions say which backup of an ID is removed.
+// BackupRemoveOptions holds the parameters for removing a backup.
 type BackupRemoveOptions struct {
-	Place string // that has it; empty: the only one
-	Force bool   // remove the last good one, too
+	Place string // target with the backup; may be empty if only one has it
+	Force bool   // allow removing the last good backup
 }
 
-// BackupRestoreOptions say what is made of a backup.
+// BackupRestoreOptions selects a backup and defines how it is restored.
 type BackupRestoreOptions struct {
-	ID    string `json:"id,omitempty"`    // of it, or how that begins; empty: the newest
-	Place string `json:"place,omitempty"` // empty: any
-	As    string `json:"as,omitempty"`    // name of a new guest that is made of it; empty: it is the old one
-	Start bool   `json:"start,omitempty"` // start the guest, whatever it did then
+	ID    string `json:"id,omitempty"`    // backup ID or a prefix of it; empty means the newest
+	Place string `json:"place,omitempty"` // empty means any target
+	As    string `json:"as,omitempty"`    // name of a new guest; empty restores the original guest
+	Start bool   `json:"start,omitempty"` // start the guest regardless of its state in the backup
 
-	// Origin is the name or ID of the origin whose backup is taken. Empty: this cluster, or the only origin.
+	// Origin is the name or ID of the origin whose backup is restored. The default is this cluster,
+	// or the only origin on the target.
 	Origin string `json:"origin,omitempty"`
 
-	// Instant starts the guest at once. What its disks lack is read from the backup meanwhile.
+	// Instant starts the guest immediately and streams its disks from the backup while it runs.
 	Instant bool `json:"instant,omitempty"`
 
-	DiscardCurrent bool `json:"discard_current,omitempty"` // keep no snapshot of the guest as it is
-	NoMemory       bool `json:"no_memory,omitempty"`       // boot it
+	DiscardCurrent bool `json:"discard_current,omitempty"` // do not snapshot the current state first
+	NoMemory       bool `json:"no_memory,omitempty"`       // boot instead of resuming
 	Force          bool `json:"force,omitempty"`           // skip the checks of disk space and failover capacity
 }
 
-// BackupKeeper keeps guests in other places. tell hears the progress and may be called often.
+// BackupKeeper manages backup targets and backups. tell is a progress callback and may be called
+// frequently.
 type BackupKeeper interface {
 	AddPlace(ctx context.Context, options BackupPlaceOptions) (BackupPlace, error)
 	Places(ctx context.Context) ([]BackupPlace, error)
-	// RemovePlace has the nodes forget a place. What is there stays.
+	// RemovePlace removes a target from both nodes. The data on the target is not deleted.
 	RemovePlace(ctx context.Context, name string) error
 
-	// Backups lists those of a guest, or of all guests if vm is empty.
+	// Backups lists the backups of a guest, or of all guests if vm is empty.
 	Backups(ctx context.Context, vm string) (BackupList, error)
 	Backup(ctx context.Context, vm string, options BackupOptions, tell func(BackupWork)) (BackupWork, error)
-	// KeepReplica is for the owner of a guest that has its replica on this node.
+	// KeepReplica backs up this node's replica of a guest on behalf of the guest's owner.
 	KeepReplica(ctx context.Context, vm string, options ReplicaOptions, tell func(ReplicaWork)) (ReplicaWork, error)
 	RestoreBackup(ctx context.Context, vm string, options BackupRestoreOptions, tell func(BackupWork)) (BackupWork, error)
 
-	// RemoveBackup removes one, and gives what it was.
+	// RemoveBackup removes a backup and returns its description.
 	RemoveBackup(ctx context.Context, vm, id string, options BackupRemoveOptions) (Backup, error)
 
-	// TestBackup starts one on this node, without a network, and removes it.
+	// TestBackup runs a restore test: it starts a guest from the backup on this node, without a
+	// network, and then removes that guest.
 	TestBackup(ctx context.Context, vm string, options BackupTestOptions, tell func(BackupWork)) (BackupWork, error)
 
-	// PlanBackups sets when guests are backed up to a place by themselves.
+	// PlanBackups sets the backup schedule and retention policy for a target.
 	PlanBackups(ctx context.Context, place string, plan BackupPlan) (BackupPlan, error)
 	CheckPlace(ctx context.Context, place string, options BackupCheckOptions, tell func(BackupWork)) (BackupWork, error)
 	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, tell func(BackupWork)) (BackupWork, error)
@@ -280,10 +291,11 @@ func (b *Backend) backupRoutes(mux *routes) {
 	}))
 	mux.HandleFunc("POST /v1/vms/{vm}/backup", b.atOwner(backupWork(b, "vm", b.Backups.Backup)))
 	mux.HandleFunc("POST /v1/vms/{vm}/restore-backup", b.atOwner(backupWork(b, "vm", b.Backups.RestoreBackup)))
-	mux.HandleFunc("POST /v1/backup/backups/{vm}/clone", backupWork(b, "vm", b.Backups.RestoreBackup)) // its owner may be gone
+	mux.HandleFunc("POST /v1/backup/backups/{vm}/clone", backupWork(b, "vm", b.Backups.RestoreBackup)) // not forwarded: the owner may be gone
 }
 
-// backupWork carries out what has options and tells its progress. of is what the path names.
+// backupHandler returns a handler that decodes options, runs do and streams its progress. pathParam
+// names the path wildcard whose value is passed to do.
 func backupWork[T any](b *Backend, of string, do func(context.Context, string, T, func(BackupWork)) (BackupWork, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var options T

@@ -6,71 +6,73 @@ import (
 	"net/url"
 )
 
-// Balance is which guest should move, and why.
+// Balance is the load balancer's recommendation: which guest should migrate, and why.
 type Balance struct {
 	Auto    bool              `json:"auto"`
-	Seconds float64           `json:"seconds"` // whose mean load this is
+	Seconds float64           `json:"seconds"` // period over which the load was averaged
 	Hosts   []BalanceHost     `json:"hosts"`
-	VM      string            `json:"vm,omitempty"` // that should move
+	VM      string            `json:"vm,omitempty"` // guest that should migrate
 	To      string            `json:"to,omitempty"`
-	Bytes   int64             `json:"bytes,omitempty"` // that this copies, about
+	Bytes   int64             `json:"bytes,omitempty"` // estimated amount of data to transfer
 	Reason  string            `json:"reason"`
-	Stay    map[string]string `json:"stay,omitempty"` // why others do
+	Stay    map[string]string `json:"stay,omitempty"` // why each of the other guests stays
 }
 
-// BalanceHost is a host before and after that move, in parts of what it has.
+// BalanceHost is a host's utilization, from 0 to 1, before and after the recommended migration.
 type BalanceHost struct {
 	Name        string  `json:"name"`
 	CPU         float64 `json:"cpu"`
 	Memory      float64 `json:"memory"`
 	CPUAfter    float64 `json:"cpu_after"`
 	MemoryAfter float64 `json:"memory_after"`
-	// NeededBytes is what it has to hold afterwards if the other one fails.
+	// NeededBytes is the memory that the host would need after the migration if its peer failed.
 	NeededBytes int64 `json:"needed_bytes"`
 	MemoryBytes int64 `json:"memory_bytes"`
 	Fits        bool  `json:"fits"`
 }
 
-// Switch turns something on or off.
+// Switch is the body of a request that turns a setting on or off.
 type Switch struct {
 	On bool `json:"on"`
 }
 
-// Service is an address whose connections are spread over instances.
+// Service is a virtual IP address whose connections are load-balanced across instances.
 type Service struct {
 	Name    string   `json:"name"`
-	Address string   `json:"address"` // with the length of its network
+	Address string   `json:"address"` // with prefix length
 	Gateway string   `json:"gateway,omitempty"`
 	Bridge  string   `json:"bridge"`
 	Ports   []int    `json:"ports"`
 	To      []string `json:"to"`
-	Check   string   `json:"check,omitempty"` // path that HTTP answers with 2xx or 3xx; empty: a connection is enough
+	Check   string   `json:"check,omitempty"` // HTTP health check path (2xx or 3xx passes); empty means a TCP check
 
-	Node    string   `json:"node,omitempty"`    // that answers at the address
-	Healthy []string `json:"healthy,omitempty"` // instances with their ports
+	Node    string   `json:"node,omitempty"`    // node that currently holds the address
+	Healthy []string `json:"healthy,omitempty"` // healthy instances, with their ports
 	Problem string   `json:"problem,omitempty"`
 }
 
-// Balancer evens out the hosts, and the instances of services.
+// Balancer balances guests across the hosts and connections across the instances of services.
 type Balancer interface {
 	Balance(ctx context.Context) (Balance, error)
 	SetAuto(ctx context.Context, on bool) (Balance, error)
-	// Services lists them; here: as this node alone sees them.
+	// Services lists the services. If here is true, it returns this node's view without asking the
+	// peer.
 	Services(ctx context.Context, here bool) ([]Service, error)
 	SetService(ctx context.Context, s Service) (Service, error)
 	RemoveService(ctx context.Context, name string) error
 }
 
-// Outlook is what becomes of a guest if a host or the witness loses its power.
+// Outlook predicts what happens to a guest if a host or the witness loses power.
 type Outlook struct {
 	VM      string  `json:"vm"`
 	Fate    string  `json:"fate"`              // goes-on, halts, resumes, boots or stays-down
-	Node    string  `json:"node"`              // that would decide so
-	Seconds float64 `json:"seconds,omitempty"` // until it is taken over
+	Node    string  `json:"node"`              // node that would make the decision
+	Seconds float64 `json:"seconds,omitempty"` // time until failover
 	Reason  string  `json:"reason"`
 }
 
-// Forecaster asks the lease cores. lost is a node's name, or the witness's.
+// Forecaster asks the nodes' lease state machines to predict the effect of a failure. lost is the
+// name of a node or of the witness.
 type Forecaster interface {
 	Without(ctx context.Context, lost string, here bool) ([]Outlook, error)
 }
@@ -90,7 +92,8 @@ func (b *Backend) balanceRoutes(mux *routes) {
 	}))
 }
 
-// Balance asks for advice; auto, if not nil, is set first.
+// Balance returns the load balancer's recommendation. If auto is not nil, Balance first turns
+// automatic balancing on or off.
 func (l Loads) Balance(ctx context.Context, auto *bool) (out Balance, err error) {
 	if auto != nil {
 		return out, l.Client.call(ctx, http.MethodPut, "/v1/balance/auto", Switch{*auto}, &out)
@@ -98,22 +101,22 @@ func (l Loads) Balance(ctx context.Context, auto *bool) (out Balance, err error)
 	return out, l.Client.call(ctx, http.MethodGet, "/v1/balance", nil, &out)
 }
 
-// Services lists them.
+// Services lists the load-balanced services.
 func (l Loads) Services(ctx context.Context) (out []Service, err error) {
 	return out, l.Client.call(ctx, http.MethodGet, "/v1/services", nil, &out)
 }
 
-// SetService adds one, or replaces that of its name.
+// SetService adds a service, or replaces the service with the same name.
 func (l Loads) SetService(ctx context.Context, s Service) (out Service, err error) {
 	return out, l.Client.call(ctx, http.MethodPost, "/v1/services", s, &out)
 }
 
-// RemoveService removes one.
+// RemoveService removes the named service.
 func (l Loads) RemoveService(ctx context.Context, name string) error {
 	return l.Client.callVM(ctx, http.MethodDelete, "services", name, "", nil, nil)
 }
 
-// WhatIf asks a Forecaster.
+// WhatIf predicts what happens to each guest if the node or witness named lost fails.
 func WhatIf(ctx context.Context, c *Client, lost string) (out []Outlook, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/what-if?lost="+url.QueryEscape(lost), nil, &out)
 }

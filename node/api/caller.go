@@ -10,26 +10,26 @@ import (
 	"vmctl/vm/redact"
 )
 
-// callerHeader carries a Caller. An agent believes it from its own console and from its peer;
-// from anybody else it takes only the sudo user.
+// callerHeader is the HTTP header that carries a Caller. An agent trusts the header from its own
+// web console and from its peer. From any other client it accepts only the sudo user.
 const callerHeader = "Vmctl-Caller"
 
-// Caller is who asks for a change.
+// Caller identifies who requested a change.
 type Caller struct {
-	User     string // an account of the host or of the console; empty: an agent
-	SudoUser string // who ran sudo or doas, by the command's environment
-	Login    string // who logged in to the host, by the kernel, if that is another user
-	Address  string // of a client of the console; empty: the agent's socket
+	User     string // host or web console account; empty for an agent
+	SudoUser string // user who ran sudo or doas, taken from the command's environment
+	Login    string // login user according to the kernel, if different from User
+	Address  string // address of a web console client; empty for the agent's socket
 }
 
 type callerKey struct{}
 
-// WithCaller returns a context whose API calls are made in the name of the caller.
+// WithCaller returns a context whose API calls are made on behalf of c.
 func WithCaller(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// SetCaller names the caller of ctx, if it has one, in the header of a request.
+// SetCaller adds the caller stored in ctx, if any, to a request header.
 func SetCaller(ctx context.Context, header http.Header) {
 	if c, ok := ctx.Value(callerKey{}).(Caller); ok {
 		c.set(header)
@@ -42,13 +42,13 @@ func (c Caller) set(header http.Header) {
 	}
 }
 
-// ClaimedCaller returns the caller that a request names. Nothing has verified it.
+// ClaimedCaller returns the caller that a request header names. The result is not verified.
 func ClaimedCaller(header http.Header) Caller {
-	v, _ := url.ParseQuery(header.Get(callerHeader)) // the fields that can be read will do
+	v, _ := url.ParseQuery(header.Get(callerHeader)) // use whichever fields parse
 	return Caller{User: v.Get("user"), SudoUser: v.Get("sudo"), Login: v.Get("login"), Address: v.Get("address")}
 }
 
-// MarshalJSON keeps secrets out of every error that an agent sends, and bounds its length.
+// MarshalJSON redacts secrets from every error that an agent sends, and limits the error's length.
 func (e *Error) MarshalJSON() ([]byte, error) {
 	type plain Error
 	return json.Marshal(plain{e.Code, parse.Shorten(redact.Text(e.Message), maxMessage), parse.Shorten(redact.Text(e.Hint), maxMessage)})

@@ -15,20 +15,20 @@ import (
 	"time"
 )
 
-// Client calls an agent. Its methods return *Error on failure.
+// Client is an API client for one agent. Its methods return *Error on failure.
 type Client struct {
-	// Force skips the agent's failover capacity check, and the check for free disk
-	// space when a disk is made larger.
+	// Force skips the agent's failover capacity check, and the free space check when a disk is
+	// enlarged.
 	Force bool
-	// Caller is named to the agent, unless the context of a call names another.
+	// Caller is sent to the agent, unless the context of a call carries another caller.
 	Caller Caller
 
 	socket string
 	http   *http.Client
-	ping   time.Duration // how often a silent agent is asked whether it still answers
+	ping   time.Duration // interval between liveness pings during a call
 }
 
-// NewClient makes a client of the agent that listens on the unix socket.
+// NewClient returns a client for the agent that listens on the given unix socket.
 func NewClient(socket string) *Client {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		var d net.Dialer
@@ -37,18 +37,18 @@ func NewClient(socket string) *Client {
 	return newClient(socket, &http.Transport{DialContext: dial})
 }
 
-// NewRemoteClient makes a client that reaches an agent through transport.
+// NewRemoteClient returns a client that reaches the agent of node through transport.
 func NewRemoteClient(node string, transport http.RoundTripper) *Client {
 	return newClient("node "+node, &marking{transport})
 }
 
 func newClient(name string, transport http.RoundTripper) *Client {
-	// No call is answered by a redirect: following one would make another call.
+	// The API never redirects on purpose, and following a redirect would make a different call.
 	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &Client{socket: name, http: &http.Client{Transport: transport, CheckRedirect: stay}, ping: pingEvery}
 }
 
-// marking sets the header that keeps a request from being passed on again.
+// peerTransport marks each request as forwarded, so that the receiver does not forward it again.
 type marking struct{ next http.RoundTripper }
 
 func (m *marking) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -57,17 +57,17 @@ func (m *marking) RoundTrip(r *http.Request) (*http.Response, error) {
 	return m.next.RoundTrip(r)
 }
 
-// CloseIdleConnections is for http.Client.
+// CloseIdleConnections passes http.Client.CloseIdleConnections on to the wrapped transport.
 func (m *marking) CloseIdleConnections() {
 	if next, ok := m.next.(interface{ CloseIdleConnections() }); ok {
 		next.CloseIdleConnections()
 	}
 }
 
-// Close drops idle connections.
+// Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// call makes one request; in and out may be nil.
+// call sends in as JSON and decodes the response into out. Both may be nil.
 func (c *Client) call(ctx context.Context, method, path string, in, out any) error {
 	var body io.Reader
 	if in != nil {
@@ -90,18 +90,18 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) err
 	return c.decode(response.Body, out)
 }
 
-// decode reads the answer. If it is incomplete, nobody knows whether the agent has
-// carried out the request.
+// decode parses a response body. If the body is truncated, it is unknown whether the agent carried
+// out the request.
 func (c *Client) decode(body io.Reader, out any) error {
 	if err := json.NewDecoder(body).Decode(out); err != nil {
 		return Errorf(Unreachable, "the answer of the agent at %s is incomplete: %v", c.socket, err).
 			WithHint("The command may or may not have taken effect. Check with `vmctl status`.")
 	}
-	_, _ = io.CopyN(io.Discard, body, 64) // up to its end: the connection is good for another call
+	_, _ = io.CopyN(io.Discard, body, 64) // drain the body so that the connection can be reused
 	return nil
 }
 
-// open makes a request and returns its response if that is a success.
+// open sends a request and returns the response if its status indicates success.
 func (c *Client) open(ctx context.Context, method, path string, body io.Reader, header http.Header) (*http.Response, error) {
 	request, err := http.NewRequestWithContext(ctx, method, "http://vmctl"+path, body)
 	if err != nil {
@@ -146,8 +146,8 @@ func (c *Client) unreachable(err error) error {
 	return Errorf(Unreachable, "the agent at %s did not answer: %v", c.socket, err)
 }
 
-// path returns the URL path of a call about a guest. It refuses names such as "..",
-// which a server would read as a step in the path.
+// resourcePath returns the URL path of a named resource, usually a guest. It rejects names such as
+// "..", which the server would treat as path navigation.
 func path(collection, name, rest string) (string, error) {
 	if name == "" || name == "." || name == ".." {
 		return "", Errorf(NotFound, "no guest is named %q", name).WithHint("`vmctl vm ls` lists them.")
@@ -155,7 +155,7 @@ func path(collection, name, rest string) (string, error) {
 	return "/v1/" + collection + "/" + url.PathEscape(name) + rest, nil
 }
 
-// callVM makes one request about a guest.
+// callVM is like call for a named resource in a collection, usually a guest.
 func (c *Client) callVM(ctx context.Context, method, collection, name, rest string, in, out any) error {
 	path, err := path(collection, name, rest)
 	if err != nil {
@@ -164,94 +164,94 @@ func (c *Client) callVM(ctx context.Context, method, collection, name, rest stri
 	return c.call(ctx, method, path, in, out)
 }
 
-// Status asks for the one-screen status.
+// Status returns the status summary of the node, the cluster and the guests.
 func (c *Client) Status(ctx context.Context) (out Status, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/status", nil, &out)
 }
 
-// HA asks for the lease core's view.
+// HA returns the state of the lease protocol as this node sees it.
 func (c *Client) HA(ctx context.Context) (out HAStatus, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/ha", nil, &out)
 }
 
-// Why asks why a guest runs, or does not run, on this node.
+// Why explains why a guest does or does not run on this node.
 func (c *Client) Why(ctx context.Context, name string) (out Why, err error) {
 	return out, c.callVM(ctx, http.MethodGet, "ha", name, "", nil, &out)
 }
 
-// Promote makes this node the owner of a guest by hand.
+// Promote performs a manual failover of a guest to this node.
 func (c *Client) Promote(ctx context.Context, name string, confirmPeerOff bool) (out VM, err error) {
 	in := map[string]bool{"confirm_peer_off": confirmPeerOff}
 	return out, c.callVM(ctx, http.MethodPost, "ha", name, "/promote", in, &out)
 }
 
-// Init makes a cluster of this node.
+// Init creates a cluster with this node as its first member.
 func (c *Client) Init(ctx context.Context, name string) (out Cluster, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/cluster/init", map[string]string{"name": name}, &out)
 }
 
-// NewToken makes a join token.
+// NewToken creates a join token.
 func (c *Client) NewToken(ctx context.Context) (out Token, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/cluster/token", nil, &out)
 }
 
-// Join takes this node into the cluster of the node at addr.
+// Join adds this node to the cluster of the node at addr.
 func (c *Client) Join(ctx context.Context, addr, token string) (out Cluster, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", map[string]string{"addr": addr, "token": token}, &out)
 }
 
-// Cluster shows the cluster.
+// Cluster returns the cluster's configuration and members.
 func (c *Client) Cluster(ctx context.Context) (out Cluster, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/cluster", nil, &out)
 }
 
-// Leave takes this node out of its cluster.
+// Leave removes this node from its cluster.
 func (c *Client) Leave(ctx context.Context) error {
 	return c.call(ctx, http.MethodDelete, "/v1/cluster", nil, nil)
 }
 
-// AddWitness enrols the cluster with a witness.
+// AddWitness enrolls the cluster with the witness at addr.
 func (c *Client) AddWitness(ctx context.Context, addr, token string) (out Witness, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/witness", map[string]string{"addr": addr, "token": token}, &out)
 }
 
-// RemoveWitness goes back to a bare pair.
+// RemoveWitness removes the witness from the cluster.
 func (c *Client) RemoveWitness(ctx context.Context) error {
 	return c.call(ctx, http.MethodDelete, "/v1/witness", nil, nil)
 }
 
-// SetMode changes what decides about a takeover when a node is silent.
+// SetMode changes the tiebreaker that decides on failover when a node is unreachable.
 func (c *Client) SetMode(ctx context.Context, change ModeChange) (out Cluster, err error) {
 	return out, c.call(ctx, http.MethodPut, "/v1/cluster/mode", change, &out)
 }
 
-// SetLease changes how long a lease lasts.
+// SetLease changes the lease duration.
 func (c *Client) SetLease(ctx context.Context, seconds float64) (out Cluster, err error) {
 	return out, c.call(ctx, http.MethodPut, "/v1/cluster/lease", LeaseChange{Seconds: seconds}, &out)
 }
 
-// CheckFence asks the node's fencing device for its peer's power.
+// CheckFence queries the peer's power state through this node's fencing device.
 func (c *Client) CheckFence(ctx context.Context) (out FenceCheck, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/cluster/fence/check", nil, &out)
 }
 
-// VMs lists guests.
+// VMs lists all guests.
 func (c *Client) VMs(ctx context.Context) (out []VM, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/vms", nil, &out)
 }
 
-// VM shows one guest.
+// VM returns the named guest.
 func (c *Client) VM(ctx context.Context, name string) (out VM, err error) {
 	return out, c.callVM(ctx, http.MethodGet, "vms", name, "", nil, &out)
 }
 
-// Create makes a guest of a spec in YAML or JSON.
+// Create creates a guest from a YAML or JSON spec.
 func (c *Client) Create(ctx context.Context, spec []byte) (out VM, err error) {
 	return c.send(ctx, http.MethodPost, "/v1/vms"+c.query(nil), spec)
 }
 
-// Change alters a guest's spec; change is a spec, in YAML or JSON, of the
-// fields to change.
+// Change updates a guest's spec. change is a partial spec, in YAML or JSON, with the fields to
+// update.
 func (c *Client) Change(ctx context.Context, name string, change []byte) (VM, error) {
 	path, err := path("vms", name, "")
 	if err != nil {
@@ -271,8 +271,8 @@ func (c *Client) send(ctx context.Context, method, path string, body []byte) (ou
 	return out, c.decode(response.Body, &out)
 }
 
-// Act starts, stops, kills, resets, pauses or unpauses a guest. bound is how long a
-// stop may take before the guest is killed; 0 means the default.
+// Act starts, stops, kills, resets, pauses or unpauses a guest. timeout limits how long a stop may
+// take before the guest is killed; 0 means the default.
 func (c *Client) Act(ctx context.Context, name string, verb Verb, bound time.Duration) (out VM, err error) {
 	words := url.Values{}
 	if bound > 0 {
@@ -281,7 +281,7 @@ func (c *Client) Act(ctx context.Context, name string, verb Verb, bound time.Dur
 	return out, c.callVM(ctx, http.MethodPost, "vms", name, "/"+string(verb)+c.query(words), nil, &out)
 }
 
-// query is the query of a call, with force if that is asked for.
+// query encodes params as a query string, and adds force=true if c.Force is set.
 func (c *Client) query(words url.Values) string {
 	if c.Force {
 		if words == nil {

@@ -7,20 +7,20 @@ import (
 	"strconv"
 )
 
-// BackupClient makes the calls about backups.
+// BackupClient is the client for the backup API.
 type BackupClient struct{ *Client }
 
-// AddPlace has both nodes know a place.
+// AddPlace adds a backup target to both nodes.
 func (c BackupClient) AddPlace(ctx context.Context, options BackupPlaceOptions) (out BackupPlace, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/backup/places", options, &out)
 }
 
-// Places lists places.
+// Places lists the backup targets.
 func (c BackupClient) Places(ctx context.Context) (out []BackupPlace, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/backup/places", nil, &out)
 }
 
-// RemovePlace has the nodes forget a place.
+// RemovePlace removes a backup target from both nodes, without deleting its data.
 func (c BackupClient) RemovePlace(ctx context.Context, name string) error {
 	path, err := placePath(name, "")
 	if err != nil {
@@ -30,13 +30,13 @@ func (c BackupClient) RemovePlace(ctx context.Context, name string) error {
 }
 
 func placePath(name, rest string) (string, error) {
-	if name == "" || name == "." || name == ".." { // a step of the path
+	if name == "" || name == "." || name == ".." { // would change the URL path
 		return "", Errorf(NotFound, "no place is named %q", name).WithHint("`vmctl backup place ls` lists them.")
 	}
 	return "/v1/backup/places/" + url.PathEscape(name) + rest, nil
 }
 
-// Plan sets when guests are backed up to a place by themselves.
+// Plan sets the backup schedule and retention policy for a target.
 func (c BackupClient) Plan(ctx context.Context, place string, plan BackupPlan) (out BackupPlan, err error) {
 	if place == "" {
 		return out, Errorf(Usage, "the name of the place is missing").WithHint("Give it with --to. `vmctl backup place ls` lists places.")
@@ -48,12 +48,12 @@ func (c BackupClient) Plan(ctx context.Context, place string, plan BackupPlan) (
 	return out, c.call(ctx, http.MethodPut, path, plan, &out)
 }
 
-// Check looks whether all backups in a place can be read; see Run.
+// Check verifies that all backups on a target are readable. It reports progress like Run.
 func (c BackupClient) Check(ctx context.Context, place string, options BackupCheckOptions, each func(BackupWork) error) (BackupWork, error) {
 	return c.placeWork(ctx, place, "check", options, each)
 }
 
-// Prune removes old backups from a place, and what none needs; see Run.
+// Prune removes expired backups and unreferenced data from a target. It reports progress like Run.
 func (c BackupClient) Prune(ctx context.Context, place string, options BackupPruneOptions, each func(BackupWork) error) (BackupWork, error) {
 	return c.placeWork(ctx, place, "prune", options, each)
 }
@@ -66,17 +66,17 @@ func (c BackupClient) placeWork(ctx context.Context, place, verb string, options
 	return backupOver(carryOutAt(ctx, c.Client, path, verb+" place "+place, options, each))
 }
 
-// List lists those of a guest, or of all guests if vm is empty.
+// List returns the backups of a guest, or of all guests if vm is empty.
 func (c BackupClient) List(ctx context.Context, vm string) (out BackupList, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/backup/backups?"+url.Values{"vm": {vm}}.Encode(), nil, &out)
 }
 
-// Run makes one. each is called with the progress, and last with the outcome.
+// Run backs up a guest. It calls onProgress with each progress update, and finally with the result.
 func (c BackupClient) Run(ctx context.Context, vm string, options BackupOptions, each func(BackupWork) error) (BackupWork, error) {
 	return backupOver(carryOut(ctx, c.Client, vm, "backup", options, each))
 }
 
-// Restore makes a guest of a backup; see Run.
+// Restore restores a guest from a backup. It reports progress like Run.
 func (c BackupClient) Restore(ctx context.Context, vm string, options BackupRestoreOptions, each func(BackupWork) error) (BackupWork, error) {
 	if options.As == "" {
 		return backupOver(carryOut(ctx, c.Client, vm, "restore-backup", options, each))
@@ -88,16 +88,17 @@ func (c BackupClient) Restore(ctx context.Context, vm string, options BackupRest
 	return backupOver(carryOutAt(ctx, c.Client, path, "restore "+vm, options, each))
 }
 
-// Remove removes one, whose ID may be cut short, and gives what it was.
+// Remove removes a backup and returns its description. id may be a prefix of the backup's ID.
 func (c BackupClient) Remove(ctx context.Context, vm, id string, options BackupRemoveOptions) (out Backup, err error) {
-	if id == "" || id == "." || id == ".." { // a step of the path
+	if id == "" || id == "." || id == ".." { // would change the URL path
 		return out, Errorf(NotFound, "there is no backup %q", id).WithHint("`vmctl backup ls` lists them.")
 	}
 	query := url.Values{"place": {options.Place}, "force": {strconv.FormatBool(options.Force)}}
 	return out, c.callVM(ctx, http.MethodDelete, "backup/backups", vm, "/"+url.PathEscape(id)+"?"+query.Encode(), nil, &out)
 }
 
-// Test has the node that is asked start a backup, and remove it; see Run.
+// Test runs a restore test on the node that receives the call: the node starts a guest from the
+// backup and then removes that guest. Test reports progress like Run.
 func (c BackupClient) Test(ctx context.Context, vm string, options BackupTestOptions, each func(BackupWork) error) (BackupWork, error) {
 	path, err := path("backup/backups", vm, "/test")
 	if err != nil {

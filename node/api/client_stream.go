@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// Logs opens a guest's serial log; with follow it goes on until ctx ends.
+// Logs opens a guest's serial log. If follow is set, the reader returns new output until ctx is
+// done.
 func (c *Client) Logs(ctx context.Context, name string, follow bool) (io.ReadCloser, error) {
 	path, err := path("vms", name, fmt.Sprintf("/logs?follow=%t", follow))
 	if err != nil {
@@ -25,12 +26,12 @@ func (c *Client) Logs(ctx context.Context, name string, follow bool) (io.ReadClo
 	return response.Body, nil
 }
 
-// Console opens a guest's serial line.
+// Console connects to a guest's serial console.
 func (c *Client) Console(ctx context.Context, name string) (io.ReadWriteCloser, error) {
 	return openLine(ctx, c, name, "/console")
 }
 
-// OpenScreen opens a guest's screen, which speaks VNC.
+// OpenScreen connects to a guest's VNC server.
 func OpenScreen(ctx context.Context, c *Client, name string) (io.ReadWriteCloser, error) {
 	return openLine(ctx, c, name, "/screen")
 }
@@ -53,7 +54,7 @@ func openLine(ctx context.Context, c *Client, name, which string) (io.ReadWriteC
 	return line, nil
 }
 
-// events makes one request for at most limit events; 0: all.
+// events makes a single request for at most limit events; 0 means no limit.
 func (c *Client) events(ctx context.Context, filter EventFilter, limit int, each func(Event) error) error {
 	query := url.Values{"vm": {filter.VM}, "follow": {strconv.FormatBool(filter.Follow)}}
 	if !filter.Since.IsZero() {
@@ -86,7 +87,7 @@ func (c *Client) events(ctx context.Context, filter EventFilter, limit int, each
 		if line.Error != nil {
 			return line.Error
 		}
-		if filter.After > 0 && line.Sequence <= filter.After { // an older agent ignores after
+		if filter.After > 0 && line.Sequence <= filter.After { // older agents ignore the after parameter
 			continue
 		}
 		if err := each(line.Event); err != nil {

@@ -6,47 +6,48 @@ import (
 	"slices"
 )
 
-// Role is what somebody may do over the network.
+// Role is the permission level of a web console or remote API account.
 type Role string
 
-// The roles. Each may do what those before it may.
+// Roles in ascending order; each includes the permissions of the preceding ones. Look is read-only.
 const (
 	Look       Role = "look"
 	Operate    Role = "operate"
 	Administer Role = "administer"
 )
 
-// May says whether a role is enough for what needs another.
+// May reports whether r includes the permissions of needed.
 func (r Role) May(needed Role) bool {
 	roles := []Role{Look, Operate, Administer}
 	return slices.Contains(roles, needed) && slices.Index(roles, r) >= slices.Index(roles, needed)
 }
 
-// ConsoleOptions say how a node serves the web console and the API. What is empty stays as it is.
+// ConsoleOptions configures how a node serves the web console and the remote API. Empty fields keep
+// their current values.
 type ConsoleOptions struct {
 	Listen      string `json:"listen,omitempty"`
-	Certificate string `json:"certificate,omitempty"` // paths of PEM files
+	Certificate string `json:"certificate,omitempty"` // Certificate and Key are paths of PEM files
 	Key         string `json:"key,omitempty"`
 }
 
-// ConsoleLink logs an administrator in, once.
+// ConsoleLink is a single-use login link for an administrator.
 type ConsoleLink struct {
 	URL         string `json:"url"`
 	Expires     Time   `json:"expires"`
 	Fingerprint string `json:"fingerprint"` // SHA-256 of the certificate
 }
 
-// Account is a user, who has a password, or a token.
+// Account is either a user with a password or an API token.
 type Account struct {
 	Name    string `json:"name"`
 	Role    Role   `json:"role"`
 	User    bool   `json:"user"`
 	Expires *Time  `json:"expires,omitempty"`
-	// Secret is a user's password in a request, and a new token in its answer.
+	// Secret holds the user's password in a request, and the new token in a response.
 	Secret string `json:"secret,omitempty"`
 }
 
-// Gatekeeper says who comes in over the network.
+// Gatekeeper controls network access: the web console's listener and the accounts.
 type Gatekeeper interface {
 	Enable(ctx context.Context, options ConsoleOptions) (ConsoleLink, error)
 	Disable(ctx context.Context) error
@@ -63,30 +64,30 @@ func (b *Backend) consoleRoutes(mux *routes) {
 	mux.HandleFunc("DELETE /v1/accounts/{name}", reply(b, func(r *http.Request) (any, error) { return nil, b.Gatekeeper.RemoveAccount(r.PathValue("name")) }))
 }
 
-// Gate is the client of a Gatekeeper.
+// Gate is the client for the web console and account API.
 type Gate struct{ *Client }
 
-// Enable has the node serve, and gives a new link.
+// Enable starts the web console and returns a new login link.
 func (c Gate) Enable(ctx context.Context, options ConsoleOptions) (out ConsoleLink, err error) {
 	return out, c.call(ctx, http.MethodPut, "/v1/console", options, &out)
 }
 
-// Disable ends that, and all sessions.
+// Disable stops the web console and ends all sessions.
 func (c Gate) Disable(ctx context.Context) error {
 	return c.call(ctx, http.MethodDelete, "/v1/console", nil, nil)
 }
 
-// Accounts lists them.
+// Accounts lists the users and tokens.
 func (c Gate) Accounts(ctx context.Context) (out []Account, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/accounts", nil, &out)
 }
 
-// SetAccount makes one, or replaces that of its name.
+// SetAccount creates an account, or replaces the account with the same name.
 func (c Gate) SetAccount(ctx context.Context, a Account) (out Account, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/accounts", a, &out)
 }
 
-// RemoveAccount removes one.
+// RemoveAccount removes the named account.
 func (c Gate) RemoveAccount(ctx context.Context, name string) error {
 	return c.callVM(ctx, http.MethodDelete, "accounts", name, "", nil, nil)
 }

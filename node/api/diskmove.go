@@ -6,48 +6,48 @@ import (
 	"net/url"
 )
 
-// DiskMove is how far the move of a guest's disk to another directory of its host is, or
-// how it ended. State is one of copying, done.
+// DiskMove is the progress or result of relocating a guest's disk to another directory on the same
+// host. State is "copying" or "done".
 type DiskMove struct {
 	VM     string `json:"vm"`
 	Disk   string `json:"disk"`
-	Node   string `json:"node"` // the host
-	From   string `json:"from"` // the disk's file
+	Node   string `json:"node"` // node that holds the disk
+	From   string `json:"from"` // path of the old file
 	To     string `json:"to"`
-	Format string `json:"format"` // of the new file
+	Format string `json:"format"` // format of the new file
 	State  string `json:"state"`
 
 	Progress    float64 `json:"progress"` // 0 to 1
 	CopiedBytes int64   `json:"copied_bytes"`
 	TotalBytes  int64   `json:"total_bytes"`
-	// RemainingSeconds is an estimate; it is left out if there is none.
+	// RemainingSeconds is the estimated time to completion, omitted if unknown.
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
-	// PauseMS is how long the running guest has stood still for its new file.
+	// PauseMS is how long the running guest was paused to switch to the new file.
 	PauseMS  float64  `json:"pause_ms,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// The states of a DiskMove.
+// Values of DiskMove.State.
 const (
 	DiskCopying = "copying"
 	DiskMoved   = "done"
 )
 
-// DefaultDirectory stands for the one in which vmctl makes the disks of a guest.
+// DefaultDirectory selects the directory in which vmctl creates a guest's disks.
 const DefaultDirectory = "default"
 
-// OriginalFile stands for the file that a disk was given as, with path=.
+// OriginalFile selects the file that was specified for the disk with path=.
 const OriginalFile = "original"
 
-// DiskMoveOptions say where a disk goes.
+// DiskMoveOptions holds the destination of a disk relocation.
 type DiskMoveOptions struct {
 	Directory string `json:"directory"` // an absolute path, DefaultDirectory or OriginalFile
-	Format    string `json:"format"`    // raw or qcow2; empty: as it is
+	Format    string `json:"format"`    // raw or qcow2; empty keeps the current format
 	Force     bool   `json:"force"`     // skip the check for free disk space
 }
 
-// DiskMover moves disks of guests to other directories of their host. tell hears the
-// progress and may be called often.
+// DiskMover relocates guest disks to other directories on the same host. tell is a progress
+// callback and may be called frequently.
 type DiskMover interface {
 	MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, tell func(DiskMove)) (DiskMove, error)
 }
@@ -63,10 +63,10 @@ func (b *Backend) moveDisk(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// MoveDisk moves a disk of a guest; see DiskMover. each is called with the progress, and
-// last with the outcome. If ctx ends before that, the disk stays where it is.
+// MoveDisk relocates a guest's disk. It calls onProgress with each progress update, and finally
+// with the result. If ctx is done before that, the disk stays in its old location.
 func (c *Client) MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, each func(DiskMove) error) (last DiskMove, err error) {
-	if disk == "" || disk == "." || disk == ".." { // a step of the path
+	if disk == "" || disk == "." || disk == ".." { // would change the URL path
 		return last, Errorf(NotFound, "%s has no disk %q", name, disk)
 	}
 	last, err = carryOut(ctx, c, name, "disks/"+url.PathEscape(disk)+"/move", options, each)

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// MoveDisk says where the disk of that name goes, and refuses the others.
+// MoveDisk simulates relocating the disk "my disk" and rejects all other disks. With Force it fails
+// midway.
 func (f *fake) MoveDisk(_ context.Context, name, disk string, options DiskMoveOptions, tell func(DiskMove)) (DiskMove, error) {
 	if disk != "my disk" {
 		return DiskMove{}, Errorf(NotFound, "no disk %s", disk)
@@ -19,7 +20,8 @@ func (f *fake) MoveDisk(_ context.Context, name, disk string, options DiskMoveOp
 	return m, nil
 }
 
-// TestMoveDiskAtTheOwner: asked of the other node, with a name that is none of a path.
+// TestMoveDiskIsForwardedToOwner checks that a relocation reaches the owner through the other node,
+// with a disk name that needs URL escaping.
 func TestMoveDiskAtTheOwner(t *testing.T) {
 	_, _, c, _ := pair(t)
 	told := 0

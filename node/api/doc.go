@@ -1,11 +1,11 @@
-// Package api is the agent's HTTP+JSON interface on a unix socket: the types
-// that users' scripts see, the server, the client and the event stream.
+// Package api defines the agent's HTTP+JSON interface on a unix socket: the request and response
+// types that scripts see, the server, the client and the event stream.
 //
-// It must not know how anything is done: it calls the small interfaces in
-// backend.go, which the node implements. It must not know the CLI either.
+// The package implements no operation. The server calls the small interfaces that Backend collects,
+// and the node implements them. The package must not depend on the CLI either.
 //
 // Invariants:
-//   - every failure is JSON: {"error": {"code", "message", "hint"}};
-//   - fields are added to the types here, never renamed or removed;
-//   - a request about a guest that the peer owns is passed to the peer, once.
+//   - Every failure is JSON: {"error": {"code", "message", "hint"}}.
+//   - Fields may be added to the types in this package, but never renamed or removed.
+//   - A request about a guest that the peer owns is forwarded to the peer at most once.
 package api

@@ -6,10 +6,10 @@ import (
 	"net/http"
 )
 
-// Code classes a failure. The CLI turns it into an exit code, in one place.
+// Code classifies a failure. The CLI maps each code to an exit code.
 type Code string
 
-// The codes, in the order of the CLI's exit codes 1 to 6.
+// Error codes, in the order of the CLI's exit codes 1 to 6.
 const (
 	Failed      Code = "failed"
 	Usage       Code = "usage"
@@ -19,8 +19,8 @@ const (
 	Unsafe      Code = "unsafe"
 )
 
-// Error is a failure as the user sees it: what was attempted and why it failed
-// in Message, what to do next in Hint.
+// Error is a user-facing failure. Message states what was attempted and why it failed. Hint states
+// what to do next.
 type Error struct {
 	Code    Code   `json:"code"`
 	Message string `json:"message"`
@@ -34,18 +34,18 @@ func (e *Error) Error() string {
 	return e.Message + "\n  " + e.Hint
 }
 
-// Errorf makes an Error without a hint.
+// Errorf returns an Error with a formatted message and no hint.
 func Errorf(code Code, format string, args ...any) *Error {
 	return &Error{Code: code, Message: fmt.Sprintf(format, args...)}
 }
 
-// WithHint adds what to do next.
+// WithHint sets the hint of e and returns e.
 func (e *Error) WithHint(format string, args ...any) *Error {
 	e.Hint = fmt.Sprintf(format, args...)
 	return e
 }
 
-// AsError makes any error one of the API's. What carries no code is "failed".
+// AsError converts err to an *Error. An error that wraps no *Error gets the code Failed.
 func AsError(err error) *Error {
 	var e *Error
 	if errors.As(err, &e) {
@@ -54,8 +54,7 @@ func AsError(err error) *Error {
 	return &Error{Code: Failed, Message: err.Error()}
 }
 
-// ParseCode reads a code that another program sent. One that is not known here
-// is "failed".
+// ParseCode parses a code sent by another program. Unknown codes become Failed.
 func ParseCode(text string) Code {
 	switch code := Code(text); code {
 	case Usage, NotFound, Conflict, Unreachable, Unsafe:

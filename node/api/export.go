@@ -5,91 +5,96 @@ import (
 	"net/http"
 )
 
-// ExportedGuest is what a file has.
+// ExportedGuest describes the guest in an export file.
 type ExportedGuest struct {
-	VM      string         `json:"vm"` // its name then
+	VM      string         `json:"vm"` // guest name at the time of the export
 	UUID    string         `json:"uuid"`
-	Time    Time           `json:"time"`   // of its instant
-	State   string         `json:"state"`  // then
-	Memory  bool           `json:"memory"` // it goes on where it was; else it boots
-	Bytes   int64          `json:"bytes"`  // of its content
+	Time    Time           `json:"time"`   // capture time
+	State   string         `json:"state"`  // guest state at the capture time
+	Memory  bool           `json:"memory"` // includes RAM, so an import resumes instead of booting
+	Bytes   int64          `json:"bytes"`  // logical size
 	Disks   []SnapshotDisk `json:"disks"`
 	Machine string         `json:"machine"`
 	QEMU    string         `json:"qemu"`
 }
 
-// ExportWork is how far an export or import is, or how it ended. The phases are those of a
-// SnapshotWork, and the two below.
+// ExportWork is the progress or result of an export or import. Its phases are those of
+// SnapshotWork, plus ExportWriting and ExportReading.
 type ExportWork struct {
 	SnapshotWork
 	Path  string         `json:"path"`
 	Guest *ExportedGuest `json:"guest,omitempty"`
-	// Foreign is there in place of Guest if another hypervisor had it.
+	// Foreign is set instead of Guest if the guest comes from another hypervisor.
 	Foreign *ForeignGuest `json:"foreign,omitempty"`
-	// At is the moment that a copy of a running machine is of.
+	// At is the point in time that the copy of a running machine (P2V) represents.
 	At *Time `json:"at,omitempty"`
-	// Device is what is on the disk that an export would replace.
+	// Device describes the block device that an export would overwrite.
 	Device *TargetDevice `json:"device,omitempty"`
-	// RemainingSeconds is about how long the phase still takes; 0: not known.
+	// RemainingSeconds is the estimated time left in the current phase, or 0 if unknown.
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
 }
 
-// Phases of an ExportWork; MigrationChecked ends a dry run.
+// Phases of an ExportWork. A dry run ends with MigrationChecked.
 const (
 	ExportWriting = "writing"
 	ExportReading = "reading"
 )
 
-// ExportOptions say what is exported.
+// ExportOptions selects what to export and where to write it.
 type ExportOptions struct {
-	Path     string `json:"path"`     // on the node; it must not be there
-	Snapshot string `json:"snapshot"` // name of one; empty: the guest as it is now
+	Path     string `json:"path"`     // path on the node; must not exist yet
+	Snapshot string `json:"snapshot"` // snapshot name; empty means the current state
 	NoMemory bool   `json:"no_memory"`
 
-	// Format is what the file is; empty: ExportVmctl. The others have no memory.
+	// Format is the output format; the default is ExportVmctl. No other format includes memory.
 	Format string `json:"format,omitempty"`
-	// Device is a disk of the node that one of the guest's is written to, in place of a file.
+	// Device is a block device of the node. If set, one guest disk is written to it instead of to a
+	// file.
 	Device string `json:"device,omitempty"`
-	// Disk is the one that is written, where that can be only one; empty: the guest has no other.
+	// Disk selects the guest disk when the output holds only one. It may be empty if the guest has
+	// a single disk.
 	Disk string `json:"disk,omitempty"`
-	// Replace is what the Device said of itself when its user was asked; empty: only say that.
+	// Replace confirms that Device may be overwritten. It must be the TargetDevice.Mark that the
+	// user was shown. If Replace is empty, the call only describes the device.
 	Replace string `json:"replace,omitempty"`
 }
 
-// ImportOptions say what becomes of a file.
+// ImportOptions selects what to import and configures the resulting guest.
 type ImportOptions struct {
-	Path string `json:"path"` // on the node
-	// Name makes another guest, with a UUID and addresses of its own; empty: it is the one
-	// that was exported.
+	Path string `json:"path"` // path on the node
+	// Name creates a separate guest with its own UUID and addresses. If Name is empty, the guest
+	// keeps the identity it was exported with.
 	Name     string `json:"name"`
 	Start    bool   `json:"start"`
 	NoMemory bool   `json:"no_memory"`
 	Force    bool   `json:"force"` // skip the checks of disk space and failover capacity
 	DryRun   bool   `json:"dry_run"`
 
-	// Bridge is where the network cards of a guest from elsewhere lead; empty: to the bridge that
-	// is called as it was there, or else behind the host's address.
+	// Bridge is the bridge for the NICs of a guest from another hypervisor. If Bridge is empty,
+	// each NIC uses the bridge with the name of its source network, or else NAT.
 	Bridge string `json:"bridge,omitempty"`
-	// Guest picks one guest of an OVF that has several, by its name or ID there.
+	// Guest selects one guest, by name or ID, from an OVF that contains several.
 	Guest string `json:"guest,omitempty"`
-	// DiskDir is a directory in which a description may name disks, beside its own.
+	// DiskDir is an additional directory in which the descriptor may reference disks, besides its
+	// own directory.
 	DiskDir string `json:"disk_dir,omitempty"`
-	// CPUs and Memory are those of a guest from elsewhere here; 0: as many as there.
+	// CPUs and Memory override the values of a guest from another hypervisor; 0 keeps the source's
+	// value.
 	CPUs   int   `json:"cpus,omitempty"`
 	Memory int64 `json:"memory,omitempty"`
-	// Devices are the disks of a running machine that are copied; none: all that are its own. Path
-	// is ssh://USER@HOST then.
+	// Devices lists the disks to copy from a running machine, in which case Path is
+	// ssh://USER@HOST. The default is all of the machine's own disks.
 	Devices []string `json:"devices,omitempty"`
 }
 
-// Exporter has guests leave in files, and come in from them.
+// Exporter exports guests to files and imports guests from files.
 type Exporter interface {
 	ExportGuest(ctx context.Context, vm string, options ExportOptions, tell func(ExportWork)) (ExportWork, error)
 	ImportGuest(ctx context.Context, options ImportOptions, tell func(ExportWork)) (ExportWork, error)
 }
 
 func (b *Backend) exportRoutes(mux *routes) {
-	mux.HandleFunc("POST /v1/vms/{vm}/export", func(w http.ResponseWriter, r *http.Request) { // not at its owner: the file is to be here
+	mux.HandleFunc("POST /v1/vms/{vm}/export", func(w http.ResponseWriter, r *http.Request) { // not forwarded: the file is written on this node
 		var options ExportOptions
 		if err := readJSON(r, &options); err != nil {
 			b.fail(w, r, err)
@@ -111,14 +116,14 @@ func (b *Backend) exportRoutes(mux *routes) {
 	})
 }
 
-// ExportGuest writes a guest of this node to a file. each is called with the progress, and
-// last with the outcome.
+// ExportGuest writes a guest of this node to a file. It calls onProgress with each progress update,
+// and finally with the result.
 func (c *Client) ExportGuest(ctx context.Context, vm string, options ExportOptions, each func(ExportWork) error) (ExportWork, error) {
 	last, err := carryOut(ctx, c, vm, "export", options, each)
 	return last, unfinished(err, last)
 }
 
-// ImportGuest makes a guest of a file; see ExportGuest.
+// ImportGuest creates a guest from a file. It reports progress like ExportGuest.
 func (c *Client) ImportGuest(ctx context.Context, options ImportOptions, each func(ExportWork) error) (ExportWork, error) {
 	last, err := carryOutAt(ctx, c, "/v1/import", "import "+options.Path, options, each)
 	return last, unfinished(err, last)

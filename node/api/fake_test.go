@@ -15,7 +15,7 @@ import (
 	"vmctl/vm"
 )
 
-// fake is a backend that notes what it is asked for and answers as told.
+// fakeBackend records the calls that it receives and returns preset results.
 type fake struct {
 	mu    sync.Mutex
 	calls []string
@@ -26,9 +26,9 @@ type fake struct {
 	console func() (io.ReadWriteCloser, error)
 	log     string
 	events  []Event
-	failAt  int           // the event in whose place an error comes, from 1
-	ended   chan struct{} // closed when a following stream of events ended
-	block   chan struct{} // what Act waits for, if anything
+	failAt  int           // 1-based index of the event that is replaced by an error
+	ended   chan struct{} // closed when a followed event stream ends
+	block   chan struct{} // if not nil, Act blocks on this channel
 
 	verifier Verifier
 	migrator Migrator
@@ -56,7 +56,7 @@ func (f *fake) Change(_ context.Context, name string, change []byte, force bool)
 	return f.vm, f.err
 }
 
-// byForce is how a forced call is noted.
+// forceSuffix returns the suffix with which a forced call is recorded.
 func byForce(force bool) string {
 	if force {
 		return " by force"
@@ -218,7 +218,7 @@ func (f *fake) Route(name string) (http.RoundTripper, error) {
 	return f.route(name)
 }
 
-// serve runs the API of f on a unix socket of its own.
+// serve serves the API of f on a new unix socket and returns the socket's path.
 func serve(t *testing.T, f *fake) string {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "s")
@@ -250,8 +250,8 @@ func clientOf(t *testing.T, socket string) *Client {
 	return c
 }
 
-// transport reaches the API at a socket, as the connection between two agents
-// does.
+// socketTransport returns a transport to the API at socket. It stands in for the connection between
+// two agents.
 func transport(socket string) *http.Transport {
 	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		var d net.Dialer

@@ -1,65 +1,66 @@
 package api
 
-// ForeignGuest is a guest of another hypervisor, and what becomes of it here.
+// ForeignGuest describes a guest of another hypervisor and how the import maps it to vmctl.
 type ForeignGuest struct {
-	Kind     string        `json:"kind"`             // of its description
-	Name     string        `json:"name"`             // as it is called there
-	System   string        `json:"system,omitempty"` // what runs in it, as it is called there
+	Kind     string        `json:"kind"`             // descriptor format
+	Name     string        `json:"name"`             // name on the source
+	System   string        `json:"system,omitempty"` // operating system, as the source names it
 	CPUs     int           `json:"cpus"`
 	Memory   int64         `json:"memory"`
 	Firmware string        `json:"firmware"` // bios or uefi
 	Disks    []ForeignDisk `json:"disks"`
 	NICs     []ForeignNIC  `json:"nics"`
-	// Left is what it has there and does not get here, Notes what is otherwise.
+	// Left lists the features of the source guest that are not imported. Notes lists other
+	// differences.
 	Left  []string `json:"left"`
 	Notes []string `json:"notes"`
 }
 
-// ForeignDisk is one of its disks.
+// ForeignDisk is a disk of a ForeignGuest.
 type ForeignDisk struct {
-	Name   string `json:"name"`   // here
-	File   string `json:"file"`   // there; empty: there is none, and the disk is empty
-	Format string `json:"format"` // of the file; empty while it is packed
+	Name   string `json:"name"`   // name in vmctl
+	File   string `json:"file"`   // source file; empty for a blank disk without a file
+	Format string `json:"format"` // format of File; empty while the file is still packed
 	Size   int64  `json:"size"`
 }
 
-// ForeignNIC is one of its network cards.
+// ForeignNIC is a NIC of a ForeignGuest.
 type ForeignNIC struct {
-	Network string `json:"network"`          // there
-	MAC     string `json:"mac,omitempty"`    // empty: it gets one
-	Bridge  string `json:"bridge,omitempty"` // here; empty: it is behind the host's address
-	// Private is its network of guests alone, in place of both.
+	Network string `json:"network"`          // network on the source
+	MAC     string `json:"mac,omitempty"`    // if empty, an address is generated
+	Bridge  string `json:"bridge,omitempty"` // bridge on this host; empty means NAT
+	// Private is the guest-only network that the NIC uses instead of a bridge or NAT.
 	Private string `json:"private,omitempty"`
 	VLAN    int    `json:"vlan,omitempty"`
 }
 
-// More phases of an ExportWork.
+// Additional phases of an ExportWork.
 const (
-	ExportUnpacking = "unpacking" // disks that cannot be read as they are
-	// Of a running machine: what has changed is looked for while it runs, and while its file systems
-	// stand still.
+	ExportUnpacking = "unpacking" // unpacking disks that cannot be read in place
+	// Phases of copying a running machine (P2V). Changed blocks are detected first while the
+	// machine runs, and then while its file systems are frozen.
 	ExportComparing = "comparing"
 	ExportFrozen    = "standing still"
 )
 
-// Formats of an export.
+// Export formats.
 const (
-	ExportVmctl = "vmctl" // all that the guest is, with its memory
+	ExportVmctl = "vmctl" // the complete guest, including memory
 	ExportOVA   = "ova"
 	ExportQcow2 = "qcow2"
 	ExportVMDK  = "vmdk"
 	ExportVHDX  = "vhdx"
 )
 
-// ExportFormats are all of them.
+// ExportFormats lists all export formats.
 var ExportFormats = []string{ExportVmctl, ExportOVA, ExportQcow2, ExportVMDK, ExportVHDX}
 
-// TargetDevice is a disk of the node that an export may replace.
+// TargetDevice describes a block device of the node that an export may overwrite.
 type TargetDevice struct {
 	Path     string   `json:"path"`
 	Name     string   `json:"name"` // vendor and model
 	Size     int64    `json:"size"`
 	Contents []string `json:"contents"`
-	// Mark is the ExportOptions.Replace of one who was shown this.
+	// Mark is the value to pass as ExportOptions.Replace after the user has seen this description.
 	Mark string `json:"mark"`
 }

@@ -5,51 +5,51 @@ import (
 	"net/http"
 )
 
-// HeldTrial is what it costs to hold the output of a guest: as protection ft would. Before is
-// the same without it.
+// HeldTrial is the progress or result of measuring the overhead of output buffering, which
+// protection level ft uses. Before is measured without buffering and With is measured with it.
 type HeldTrial struct {
 	VM       string   `json:"vm"`
 	State    string   `json:"state"`    // measuring, holding or done
 	Progress float64  `json:"progress"` // 0 to 1
 	Before   HeldCost `json:"before"`
 	With     HeldCost `json:"with"`
-	Latency  Output   `json:"latency"` // that answers take longer
-	Level    string   `json:"level"`   // that is recommended
+	Latency  Output   `json:"latency"` // latency that buffering adds to the guest's output
+	Level    string   `json:"level"`   // recommended protection level
 	Reason   string   `json:"reason"`
 
-	DroppedBytes int64 `json:"dropped_bytes"` // that found no room to wait
+	DroppedBytes int64 `json:"dropped_bytes"` // output dropped because the buffer was full
 }
 
-// The states of a HeldTrial.
+// Values of HeldTrial.State.
 const (
 	HeldMeasuring = "measuring"
 	HeldHolding   = "holding"
 	HeldDone      = "done"
 )
 
-// HeldCost is what the protection of a guest takes.
+// HeldCost is the measured overhead of a guest's protection.
 type HeldCost struct {
-	Checkpoints float64 `json:"checkpoints"`  // a second
-	PauseMS     float64 `json:"pause_ms"`     // the middle one
-	Stopped     float64 `json:"stopped"`      // part of its time that the guest stands still
-	BytesSecond int64   `json:"bytes_second"` // to the peer, for memory and devices
-	CPU         float64 `json:"cpu"`          // of a core, that the agent takes, for all guests
+	Checkpoints float64 `json:"checkpoints"`  // per second
+	PauseMS     float64 `json:"pause_ms"`     // median pause
+	Stopped     float64 `json:"stopped"`      // fraction of time that the guest is paused
+	BytesSecond int64   `json:"bytes_second"` // memory and device state sent to the peer
+	CPU         float64 `json:"cpu"`          // the agent's CPU use for all guests, in cores
 
-	Traffic *HeldTraffic `json:"traffic,omitempty"` // nil: not known
+	Traffic *HeldTraffic `json:"traffic,omitempty"` // nil if unknown
 }
 
-// HeldTraffic is what goes through a guest's cards, in bytes a second.
+// HeldTraffic is the throughput of a guest's NICs, in bytes per second.
 type HeldTraffic struct {
 	Sent     float64 `json:"sent"`
 	Received float64 `json:"received"`
 }
 
-// HeldOptions say how a guest's output is held for a trial.
+// HeldOptions sets the duration of an output buffering measurement.
 type HeldOptions struct {
 	Seconds float64 `json:"seconds"`
 }
 
-// Holder tries what it costs to hold a guest's output.
+// Holder measures the overhead of buffering a guest's output.
 type Holder interface {
 	TryHeld(ctx context.Context, name string, options HeldOptions, tell func(HeldTrial)) (HeldTrial, error)
 }
@@ -65,8 +65,8 @@ func (b *Backend) tryHeld(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// TryHeld holds the output of a guest for a while and measures what that costs. each is
-// called with the progress, and last with the outcome.
+// TryHeld buffers a guest's output for a limited time and measures the overhead. It calls
+// onProgress with each progress update, and finally with the result.
 func (c *Client) TryHeld(ctx context.Context, name string, options HeldOptions, each func(HeldTrial) error) (HeldTrial, error) {
 	last, err := carryOut(ctx, c, name, "try-ft", options, each)
 	if err == nil && last.State != HeldDone {

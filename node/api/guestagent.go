@@ -1,7 +1,7 @@
 package api
 
-// GuestAgent says whether the QEMU guest agent answers, and how far the clock of the
-// guest was behind the host's when it last answered; a negative value means ahead.
+// GuestAgent is the status of the QEMU guest agent. ClockBehindSeconds is how far the guest's clock
+// lagged the host's at the last response; it is negative if the guest's clock was ahead.
 type GuestAgent struct {
 	Answers            bool     `json:"answers"`
 	Reason             string   `json:"reason,omitempty"`

@@ -11,18 +11,18 @@ import (
 	"vmctl/vm/convert"
 )
 
-// Tuned is what was done in a guest.
+// Tuned lists the tuning steps that were applied inside a guest.
 type Tuned struct {
 	Steps []convert.Step `json:"steps"`
 }
 
-// Fitter gives guests disks and cards, and takes them away; the guests may run.
+// Fitter adds and removes the disks and NICs of guests, including running guests.
 type Fitter interface {
 	AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (VM, error)
-	// RemoveDisk keeps the disk's file unless it is to erase it.
+	// RemoveDisk detaches a disk. The disk's file is deleted only if erase is set.
 	RemoveDisk(ctx context.Context, name, disk string, erase bool) (VM, error)
 	AddNIC(ctx context.Context, name string, n vm.NIC, force bool) (VM, error)
-	// RemoveNIC takes a MAC address, or a place in the spec.
+	// RemoveNIC removes a NIC, identified by its MAC address or its position in the spec.
 	RemoveNIC(ctx context.Context, name, nic string) (VM, error)
 	Tune(ctx context.Context, name string, dry bool) (Tuned, error)
 }
@@ -53,7 +53,8 @@ func (b *Backend) hardwareRoutes(mux *routes) {
 	})))
 }
 
-// readPart reads one item of a spec's list, by the parser of specs.
+// readSpecItem parses the request body with the spec parser, as the only item of the named spec
+// list.
 func readPart(r *http.Request, list string) (vm.Spec, error) {
 	var item map[string]json.RawMessage
 	if err := readJSON(r, &item); err != nil {
@@ -66,23 +67,23 @@ func readPart(r *http.Request, list string) (vm.Spec, error) {
 	return vm.ParseSpec(whole)
 }
 
-// Fitting is the client of a Fitter. A list is "disks" or "nics".
+// Fitting is the client for adding and removing devices. Its list arguments are "disks" or "nics".
 type Fitting struct{ *Client }
 
-// Add adds to a list.
+// Add adds a disk or NIC to a guest.
 func (c Fitting) Add(ctx context.Context, name, list string, item map[string]any) (out VM, err error) {
 	return out, c.callVM(ctx, http.MethodPost, "vms", name, "/"+list+c.query(nil), item, &out)
 }
 
-// Remove removes from a list.
+// Remove removes a disk or NIC from a guest.
 func (c Fitting) Remove(ctx context.Context, name, list, item string, erase bool) (out VM, err error) {
-	if item == "" || item == "." || item == ".." { // a step of the path
+	if item == "" || item == "." || item == ".." { // would change the URL path
 		return out, Errorf(NotFound, "%s has no %q among its %s", name, item, list)
 	}
 	return out, c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("/%s/%s?delete=%t", list, url.PathEscape(item), erase), nil, &out)
 }
 
-// Tune tunes a guest through its agent.
+// Tune applies tuning steps inside a guest through the guest agent.
 func (c Fitting) Tune(ctx context.Context, name string, dry bool) (out Tuned, err error) {
 	return out, c.callVM(ctx, http.MethodPost, "vms", name, fmt.Sprintf("/tune?dry_run=%t", dry), nil, &out)
 }

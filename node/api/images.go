@@ -6,35 +6,35 @@ import (
 	"net/url"
 )
 
-// Image is one that was fetched from the network, and is kept on this node.
+// Image is a downloaded disk image that is cached on this node.
 type Image struct {
 	Name     string `json:"name"`
 	URL      string `json:"url"`
 	Path     string `json:"path"`
-	Checksum string `json:"checksum,omitempty"` // that it was compared with; empty: none is published
+	Checksum string `json:"checksum,omitempty"` // verified checksum; empty if none is published
 	Fetched  Time   `json:"fetched"`
 	Bytes    int64  `json:"bytes"`
 }
 
-// ImageOptions say what is fetched.
+// ImageOptions selects the image to download.
 type ImageOptions struct {
 	URL      string `json:"url"`
-	Checksum string `json:"checksum"` // empty: the one that is published beside it
+	Checksum string `json:"checksum"` // empty means the checksum published next to the image
 }
 
-// ImageWork is how far a fetch is; with an Image it is done.
+// ImageWork is the progress of an image download. Image is set when the download is complete.
 type ImageWork struct {
 	URL        string `json:"url"`
 	DoneBytes  int64  `json:"done_bytes"`
-	TotalBytes int64  `json:"total_bytes"` // 0: the server does not say
+	TotalBytes int64  `json:"total_bytes"` // 0 if the server reports no size
 	Image      *Image `json:"image,omitempty"`
 }
 
-// ImageKeeper keeps images on this node.
+// ImageKeeper manages this node's image cache.
 type ImageKeeper interface {
 	FetchImage(ctx context.Context, options ImageOptions, tell func(ImageWork)) (ImageWork, error)
 	ListImages(ctx context.Context) ([]Image, error)
-	// RemoveImage takes a name or an address.
+	// RemoveImage deletes an image, identified by its name or URL.
 	RemoveImage(ctx context.Context, name string) error
 }
 
@@ -55,7 +55,8 @@ func (b *Backend) imageRoutes(mux *routes) {
 	})
 }
 
-// FetchImage has the node fetch an image, unless it has it. each is called with the progress.
+// FetchImage makes the node download an image, unless the image is already cached. It calls
+// onProgress with each progress update.
 func (c *Client) FetchImage(ctx context.Context, options ImageOptions, each func(ImageWork) error) (ImageWork, error) {
 	last, err := carryOutAt(ctx, c, "/v1/images", "fetch "+options.URL, options, each)
 	if err == nil && last.Image == nil {
@@ -64,12 +65,12 @@ func (c *Client) FetchImage(ctx context.Context, options ImageOptions, each func
 	return last, err
 }
 
-// Images lists those that the node keeps.
+// Images lists the images cached on the node.
 func (c *Client) Images(ctx context.Context) (out []Image, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/images", nil, &out)
 }
 
-// RemoveImage deletes one, by its name or address.
+// RemoveImage deletes a cached image, identified by its name or URL.
 func (c *Client) RemoveImage(ctx context.Context, name string) error {
 	return c.call(ctx, http.MethodDelete, "/v1/images?"+url.Values{"name": {name}}.Encode(), nil, nil)
 }

@@ -5,25 +5,26 @@ import (
 	"net/http"
 )
 
-// KeptExportOptions select kept disks of the node that is asked, and a directory of that node.
+// KeptExportOptions selects diverged disks by epoch, and the directory to export them to. Both are
+// on the node that receives the call.
 type KeptExportOptions struct {
 	Epoch     uint64 `json:"epoch"`
 	Directory string `json:"directory"`
 }
 
-// KeptExport is the progress or the result of an export of kept disks.
+// KeptExport is the progress or result of an export of diverged disks.
 type KeptExport struct {
 	VM         string   `json:"vm"`
-	DoneBytes  int64    `json:"done_bytes"` // of the current disk
+	DoneBytes  int64    `json:"done_bytes"` // progress within the current disk
 	TotalBytes int64    `json:"total_bytes"`
 	Done       bool     `json:"done"`
 	Files      []string `json:"files,omitempty"`
-	// Exact is set if the files are the old disks byte for byte. Otherwise blocks that were
+	// Exact is set if the files match the diverged disks byte for byte. Otherwise, blocks that were
 	// written later have their current content.
 	Exact bool `json:"exact"`
 }
 
-// KeptExporter turns kept blocks into disk images.
+// KeptExporter rebuilds disk images from the retained blocks of diverged disks.
 type KeptExporter interface {
 	ExportKept(ctx context.Context, name string, options KeptExportOptions, tell func(KeptExport)) (KeptExport, error)
 }
@@ -39,7 +40,8 @@ func (b *Backend) exportKept(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// ExportKept writes images of kept disks. each is called with the progress, and last with the result.
+// ExportKept writes diverged disks to image files. It calls onProgress with each progress update,
+// and finally with the result.
 func (c *Client) ExportKept(ctx context.Context, name string, options KeptExportOptions, each func(KeptExport) error) (KeptExport, error) {
 	last, err := carryOut(ctx, c, name, "export-kept", options, each)
 	if err == nil && !last.Done {

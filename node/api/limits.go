@@ -13,24 +13,25 @@ import (
 	"vmctl/node/throttle"
 )
 
-// Lanes keep three classes of calls apart, so that a flood of one class does not delay the others.
-// docs/limits.md states their limits.
+// Lanes holds separate admission queues for three classes of calls, so that a flood in one class
+// does not delay the others. docs/limits.md documents the limits.
 type Lanes struct {
 	Reads   *throttle.Lane
-	Streams *throttle.Lane // events, logs, serial lines and screens
+	Streams *throttle.Lane // events, logs, serial consoles and VNC
 	Changes *throttle.Lane
 }
 
-// MaxBody is the largest body of a change, and MaxOtherBody that of any other call.
+// MaxBody is the maximum request body size of a call that changes state. MaxOtherBody applies to
+// all other calls.
 const (
 	MaxBody      = maxBody
 	MaxOtherBody = 4 << 10
 )
 
-// maxMessage is the longest message or hint of an error, in bytes.
+// maxMessage is the maximum length of an error's message or hint, in bytes.
 const maxMessage = 8 << 10
 
-// streams matches the calls of Lanes.Streams, and the web console's WebSockets.
+// streamRoutes matches the calls that use Lanes.Streams, including the web console's WebSockets.
 var streams = func() *http.ServeMux {
 	mux := http.NewServeMux()
 	for _, pattern := range []string{
@@ -52,8 +53,8 @@ func (l Lanes) For(r *http.Request) *throttle.Lane {
 	return l.Changes
 }
 
-// socketLanes have long queues, because older versions of the command line do not retry. A single
-// client that makes one call after another never waits for a worker.
+// socketLanes returns the lanes for the agent's socket. Their queues are long because older CLI
+// releases do not retry. A single client that makes sequential calls never waits for a worker.
 func socketLanes() Lanes {
 	base := throttle.Limits{
 		Active: throttle.Limit{PerClient: 64, Total: 256}, Queued: throttle.Limit{PerClient: 512, Total: 1024}, Timeout: time.Minute,
@@ -61,13 +62,14 @@ func socketLanes() Lanes {
 	}
 	reads, streams, changes := base, base, base
 	reads.Active, reads.Hold, reads.Bandwidth, reads.Stall = throttle.Limit{PerClient: 16, Total: 32}, time.Second, 32<<20, time.Minute
-	streams.Bandwidth = 16 << 20 // no Stall: a pager may stop reading for as long as it likes
+	streams.Bandwidth = 16 << 20 // no Stall: a pager may stop reading indefinitely
 	changes.Body = MaxBody
 	return Lanes{Reads: throttle.NewLane(reads), Streams: throttle.NewLane(streams), Changes: throttle.NewLane(changes)}
 }
 
-// LimitSocket limits the server of the agent's socket, where each process is a client, and returns
-// the listener to serve. The agent's own calls are exempt: its web console has admitted them already.
+// LimitSocket applies admission control to the server of the agent's socket and returns the
+// listener to serve. Each process counts as one client. The agent's own calls are exempt, because
+// its web console has already admitted them.
 func LimitSocket(server *http.Server, listener net.Listener) net.Listener {
 	return limitSocket(server, listener, socketLanes(), throttle.Process(os.Getpid()))
 }
@@ -77,7 +79,7 @@ func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt
 	server.MaxHeaderBytes = 32 << 10
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		client := throttle.SourceOf(r.Context())
-		if client == exempt || r.URL.Path == "/v1" { // the ping of a client that waits for its turn
+		if client == exempt || r.URL.Path == "/v1" { // /v1 is the liveness ping of a queued client
 			defer throttle.Pin(r.Context())()
 			next.ServeHTTP(w, r)
 		} else if err := lanes.For(r).Serve(w, r, client, next); err != nil {
@@ -88,7 +90,7 @@ func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt
 	return table.Guard(server, listener)
 }
 
-// Refuse answers a request that a lane has not admitted.
+// Refuse writes the error response for a request that a lane did not admit.
 func Refuse(w http.ResponseWriter, err error) {
 	failure := Errorf(Unreachable, "%v", err).WithHint("Nothing was changed. Try again in a moment.")
 	if errors.Is(err, throttle.ErrBody) {
@@ -99,11 +101,11 @@ func Refuse(w http.ResponseWriter, err error) {
 	_ = json.NewEncoder(w).Encode(map[string]*Error{"error": failure}) // the client may be gone
 }
 
-// retryFor is how long a client repeats a call that the agent refuses for its load.
+// overloadRetryTimeout limits how long a client retries a call that an overloaded agent rejects.
 const retryFor = 2 * time.Minute
 
-// do sends a request, and repeats it while the agent is overloaded. That is safe for changes, too:
-// the agent refuses a call before it carries out any of it.
+// do sends a request and retries while the agent is overloaded. Retrying is safe even for calls
+// that change state, because the agent rejects a call before it executes any part of it.
 func (c *Client) do(request *http.Request) (*http.Response, error) {
 	for began := time.Now(); ; {
 		response, err := c.http.Do(request)

@@ -19,7 +19,7 @@ import (
 	"vmctl/node/throttle"
 )
 
-// inMemory is a transport that calls a handler.
+// handlerTransport is an http.RoundTripper that calls a handler directly.
 type inMemory http.HandlerFunc
 
 func (serve inMemory) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -56,7 +56,7 @@ func TestClientRetriesWhenOverloaded(t *testing.T) {
 	})
 }
 
-// numbered has the events 1 to last, and three guests.
+// numberedBackend serves the events 1 to last, and three guests.
 type numbered struct {
 	Observer
 	Machines
@@ -82,7 +82,7 @@ func numberedAgent(last uint64) http.Handler {
 func TestClientPagesEvents(t *testing.T) {
 	for _, test := range []struct {
 		events   uint64
-		older    bool // the agent knows neither after nor limit
+		older    bool // the agent ignores the after and limit parameters
 		requests int
 	}{{0, false, 1}, {eventPage, false, 2}, {2*eventPage + 1, false, 3}, {eventPage, true, 2}, {eventPage + 1, true, 1}} {
 		agent, requests, last := numberedAgent(test.events), 0, uint64(0)
@@ -137,7 +137,8 @@ func TestRefusalsAreShort(t *testing.T) {
 	}
 }
 
-// TestFullLaneRefuses on a real socket, while the ping and the other lanes are still served.
+// TestFullLaneRefuses checks on a real socket that a full lane rejects calls while the ping and the
+// other lanes are still served.
 func TestFullLaneRefuses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", path)

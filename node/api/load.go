@@ -9,47 +9,48 @@ import (
 	"time"
 )
 
-// Load is what hosts and guests take at a time.
+// Load is the resource utilization of hosts and guests over one interval.
 type Load struct {
 	Hosts  []HostLoad  `json:"hosts"`
 	Guests []GuestLoad `json:"guests"`
 }
 
-// HostLoad is what a host takes.
+// HostLoad is a host's resource utilization.
 type HostLoad struct {
 	Name     string  `json:"name"`
-	CPU      float64 `json:"cpu"`    // part of all its processors
-	Memory   float64 `json:"memory"` // part that cannot be had any more
-	Disk     float64 `json:"disk"`   // part of the file system with the guests' disks
+	CPU      float64 `json:"cpu"`    // fraction of all CPUs
+	Memory   float64 `json:"memory"` // fraction of memory that is not available
+	Disk     float64 `json:"disk"`   // used fraction of the file system with the guests' disks
 	Received float64 `json:"received_bytes"`
 	Sent     float64 `json:"sent_bytes"`
-	// For thresholds; no history has them.
-	Errors            float64  `json:"-"` // of its cards, a minute
+	// The following fields are used only for thresholds and are not stored in the history.
+	Errors            float64  `json:"-"` // NIC errors per minute
 	Pressure, Celsius *float64 `json:"-"`
 }
 
-// GuestLoad is what a guest takes, a second.
+// GuestLoad is a guest's resource utilization. Rates are per second.
 type GuestLoad struct {
 	VM       string  `json:"vm"`
 	Node     string  `json:"node"`
-	CPU      float64 `json:"cpu"` // processors
+	CPU      float64 `json:"cpu"` // in cores
 	Memory   int64   `json:"memory_bytes"`
 	Read     float64 `json:"read_bytes"`
 	Written  float64 `json:"written_bytes"`
 	Received float64 `json:"received_bytes"`
 	Sent     float64 `json:"sent_bytes"`
-	// MemoryUsed is the part of its memory that the guest cannot have any more, as the agent
-	// inside says.
+	// MemoryUsed is the fraction of guest memory that is not available, as reported by the guest
+	// agent.
 	MemoryUsed *float64 `json:"memory_used,omitempty"`
-	// CheckpointAge is how old the newest checkpoint on the other node was.
+	// CheckpointAge is the age of the newest checkpoint on the peer, in seconds.
 	CheckpointAge *float64 `json:"checkpoint_age_seconds,omitempty"`
-	// For thresholds; no history has them.
+	// The following fields are used only for thresholds and are not stored in the history.
 	CPUs    int           `json:"-"`
-	Latency time.Duration `json:"-"` // of a request to its slowest disk
+	Latency time.Duration `json:"-"` // mean request latency of the slowest disk
 }
 
-// Add adds what a node has taken between two looks. A guest that was not there at both, or
-// was started anew in between, comes with the next.
+// Add appends the load of one node, computed from two samples of its counters. Add skips a guest
+// that is missing from either sample or was restarted between them; that guest appears in the next
+// interval.
 func (l *Load) Add(before, after NodeUsage) {
 	seconds := after.Time.Sub(before.Time.Time).Seconds()
 	if seconds <= 0 || before.Node != after.Node || before.Host.BusySeconds > after.Host.BusySeconds {
@@ -86,7 +87,7 @@ func (l *Load) Add(before, after NodeUsage) {
 	}
 }
 
-// latency is the mean time that the slowest of the disks has taken for a request.
+// worstDiskLatency returns the mean request latency of the slowest disk between two samples.
 func latency(before, after []DiskUsage) (worst time.Duration) {
 	for _, d := range after {
 		for _, was := range before {
@@ -99,7 +100,7 @@ func latency(before, after []DiskUsage) (worst time.Duration) {
 	return worst
 }
 
-// sum is what a guest has taken with all its disks and cards.
+// totals returns a guest's counters, summed over all its disks and NICs.
 func (g GuestUsage) sum() (all GuestLoad) {
 	all.CPU, all.Memory = g.CPUSeconds, g.ResidentBytes
 	for _, d := range g.Disks {
@@ -113,25 +114,25 @@ func (g GuestUsage) sum() (all GuestLoad) {
 	return all
 }
 
-// LoadPoint is the mean load of a time that has passed.
+// LoadPoint is the mean load over a past interval.
 type LoadPoint struct {
-	Time    Time    `json:"time"`    // when it ended
-	Seconds float64 `json:"seconds"` // that were looked at
+	Time    Time    `json:"time"`    // end of the interval
+	Seconds float64 `json:"seconds"` // time covered by samples
 	Load
 }
 
-// LoadHistory is how the load was, oldest first. Times at which nobody looked are missing.
+// LoadHistory is a time series of load, oldest first. Periods without samples are omitted.
 type LoadHistory struct {
 	Points []LoadPoint `json:"points"`
 }
 
-// Bounds of how many points a history is asked for.
+// Default and maximum number of points in a history request.
 const (
 	DefaultLoadPoints = 60
 	MostLoadPoints    = 1500
 )
 
-// Historian knows the load of the past.
+// Historian returns historical load.
 type Historian interface {
 	History(ctx context.Context, since time.Time, points int) (LoadHistory, error)
 }
@@ -155,10 +156,11 @@ func (b *Backend) historyRoutes(mux *routes) {
 	}))
 }
 
-// Loads asks an agent about load.
+// Loads is the client for load history, balancing and services.
 type Loads struct{ Client *Client }
 
-// History is how the load of both nodes was, in so many points.
+// History returns the load of both nodes since the given time, with a resolution of the given
+// number of points.
 func (l Loads) History(ctx context.Context, since time.Time, points int) (out LoadHistory, err error) {
 	query := url.Values{"since": {since.UTC().Format(time.RFC3339)}, "points": {strconv.Itoa(points)}}
 	return out, l.Client.call(ctx, http.MethodGet, "/v1/usage/history?"+query.Encode(), nil, &out)

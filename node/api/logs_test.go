@@ -16,7 +16,7 @@ func TestLogs(t *testing.T) {
 	if _, err := c.Logs(t.Context(), "web", false); codeOf(err).Code != NotFound {
 		t.Errorf("without a log: %v", err)
 	}
-	file, err := os.OpenFile(f.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600) // as QEMU does
+	file, err := os.OpenFile(f.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600) // QEMU opens the log the same way
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +44,7 @@ func TestLogs(t *testing.T) {
 	expect(t, followed, "one\n")
 	add("two\n")
 	expect(t, followed, "two\n")
-	// What has become too long begins again.
+	// A follower continues after the log is rotated.
 	if err := vm.KeepShort(f.log, 1); err != nil {
 		t.Fatal(err)
 	}

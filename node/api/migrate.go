@@ -5,83 +5,84 @@ import (
 	"net/http"
 )
 
-// Migration is how far the move of a guest to the other node is, or how it ended.
+// Migration is the progress or result of migrating a guest to the peer.
 type Migration struct {
 	VM       string  `json:"vm"`
 	From     string  `json:"from"`
 	To       string  `json:"to"`
-	Phase    string  `json:"phase"`    // in which it is; "done" when the guest runs on the other node, "checked" after a dry run
-	Progress float64 `json:"progress"` // of the copy of its disks, 0 to 1
-	// RemainingSeconds is an estimate for the disks; it is left out if there is none.
+	Phase    string  `json:"phase"`    // current phase; "done" once the guest runs on the peer, "checked" after a dry run
+	Progress float64 `json:"progress"` // disk copy progress, 0 to 1
+	// RemainingSeconds is the estimated time left for the disk copy, omitted if unknown.
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
 
-	Stopped          bool    `json:"stopped,omitempty"` // the guest is off, and stays so
-	Paused           bool    `json:"paused,omitempty"`  // the guest stands still, as its user wants
-	MemoryProgress   float64 `json:"memory_progress"`   // of the copy of its memory, 0 to 1; it begins after the disks
-	SentBytes        int64   `json:"sent_bytes"`        // of its memory
-	Rounds           int     `json:"rounds"`            // in which it was copied
+	Stopped          bool    `json:"stopped,omitempty"` // the guest is stopped and stays stopped
+	Paused           bool    `json:"paused,omitempty"`  // the user has paused the guest
+	MemoryProgress   float64 `json:"memory_progress"`   // memory copy progress, 0 to 1; starts after the disks
+	SentBytes        int64   `json:"sent_bytes"`        // memory sent
+	Rounds           int     `json:"rounds"`            // number of pre-copy rounds
 	WrittenPerSecond int64   `json:"written_bytes_per_second"`
-	LinkPerSecond    int64   `json:"link_bytes_per_second"` // of such memory, which may be compressed on its way
-	Slowdown         float64 `json:"slowdown"`              // the part of its time that the guest loses, 0 to 1
-	// ExpectedDowntimeSeconds is how long the guest would stand still if it were moved at
-	// once; DowntimeSeconds is how long it did, until this node heard that it runs.
+	LinkPerSecond    int64   `json:"link_bytes_per_second"` // guest memory transferred, before any compression
+	Slowdown         float64 `json:"slowdown"`              // fraction of run time that the guest loses, 0 to 1
+	// ExpectedDowntimeSeconds is the estimated downtime if the switchover happened now.
+	// DowntimeSeconds is the measured downtime, up to the moment when this node learned that the
+	// guest runs on the peer.
 	ExpectedDowntimeSeconds float64 `json:"expected_downtime_seconds,omitempty"`
 	DowntimeSeconds         float64 `json:"downtime_seconds,omitempty"`
 
-	Phases   []MigrationPhase `json:"phases"` // that are over
+	Phases   []MigrationPhase `json:"phases"` // completed phases
 	Warnings []string         `json:"warnings,omitempty"`
 }
 
-// MigrationPhase is a phase of a move, and how long it took.
+// MigrationPhase is a completed phase of a migration and its duration.
 type MigrationPhase struct {
 	Phase   string  `json:"phase"`
 	Seconds float64 `json:"seconds"`
 }
 
-// The last words of a Migration.
+// Final values of Migration.Phase.
 const (
 	MigrationDone    = "done"
 	MigrationChecked = "checked"
 )
 
-// Over says that it has ended.
+// Over reports whether the migration or dry run has finished.
 func (m Migration) Over() bool { return m.Phase == MigrationDone || m.Phase == MigrationChecked }
 
-// MigrationOptions say how a guest is moved.
+// MigrationOptions holds the parameters of a migration.
 type MigrationOptions struct {
-	// Protect keeps the protection by checkpoints that the move begins with.
+	// Protect keeps the checkpoint protection that the migration sets up enabled afterwards.
 	Protect bool `json:"protect"`
-	DryRun  bool `json:"dry_run"` // only check
-	// TimeoutSeconds is how long the guest may take until it stands still; 0: as long as it
-	// takes.
+	DryRun  bool `json:"dry_run"` // only run the checks
+	// TimeoutSeconds limits the time until the guest is paused for the switchover; 0 means no
+	// limit.
 	TimeoutSeconds float64 `json:"timeout_seconds"`
 	Force          bool    `json:"force"` // skip the check of failover capacity
 
-	Mode string `json:"mode"` // MovePrecopy, MoveStopped, MovePostcopy; empty: the first
-	// DowntimeSeconds is how long the guest is to stand still at most, and
-	// MaxDowntimeSeconds how long it may if the first cannot be reached.
+	Mode string `json:"mode"` // MovePrecopy (default), MoveStopped or MovePostcopy
+	// DowntimeSeconds is the target downtime. MaxDowntimeSeconds is the downtime that is accepted
+	// if the target cannot be reached.
 	DowntimeSeconds    float64 `json:"downtime_seconds"`
 	MaxDowntimeSeconds float64 `json:"max_downtime_seconds"`
-	MaxSlowdown        float64 `json:"max_slowdown"`  // the part of its time that the guest may lose, 0 to 0.9
-	MaxBandwidth       int64   `json:"max_bandwidth"` // bytes a second while the guest runs; 0: no bound
+	MaxSlowdown        float64 `json:"max_slowdown"`  // fraction of run time that the guest may lose, 0 to 0.9
+	MaxBandwidth       int64   `json:"max_bandwidth"` // bytes per second while the guest runs; 0 means unlimited
 }
 
-// Modes of a move.
+// Migration modes.
 const (
 	MovePrecopy  = "precopy"  // the guest runs while it is copied
-	MoveStopped  = "stop"     // it stands still from the beginning
-	MovePostcopy = "postcopy" // it runs there before its memory has come
+	MoveStopped  = "stop"     // the guest is paused for the whole copy
+	MovePostcopy = "postcopy" // the guest runs on the peer before its memory has arrived
 )
 
-// What holds where a request says nothing.
+// Defaults and limits of MigrationOptions.
 const (
 	DefaultDowntime    = 0.1 // seconds
 	DefaultMaxDowntime = 2
-	mostDowntime       = 15 // seconds: a guest that stands still for longer continues where it is
+	mostDowntime       = 15 // seconds; a guest that is paused for longer resumes on the source
 	leastBandwidth     = 1 << 20
 )
 
-// Check fills in what is left out, and refuses what makes no sense.
+// Check fills in defaults and validates the options.
 func (o *MigrationOptions) Check() error {
 	if o.Mode == "" {
 		o.Mode = MovePrecopy
@@ -112,7 +113,7 @@ func (o *MigrationOptions) Check() error {
 	return nil
 }
 
-// Migrator moves guests to the other node. tell hears the progress and may be called often.
+// Migrator migrates guests to the peer. tell is a progress callback and may be called frequently.
 type Migrator interface {
 	Migrate(ctx context.Context, name string, options MigrationOptions, tell func(Migration)) (Migration, error)
 }
@@ -128,8 +129,9 @@ func (b *Backend) migrate(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// Migrate moves a guest to the other node. each is called with the progress, and last with
-// the outcome. If ctx ends before the guest is the other node's, it stays where it is.
+// Migrate migrates a guest to the peer. It calls onProgress with each progress update, and finally
+// with the result. If ctx is done before the peer owns the guest, the guest stays on its current
+// node.
 func (c *Client) Migrate(ctx context.Context, name string, options MigrationOptions, each func(Migration) error) (Migration, error) {
 	last, err := carryOut(ctx, c, name, "migrate", options, each)
 	if err == nil && !last.Over() {

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// mover says how far it is for a while, and ends.
+// fakeMigrator sends five progress updates and then succeeds.
 type mover struct{ asked MigrationOptions }
 
 func (m *mover) Migrate(ctx context.Context, name string, options MigrationOptions, tell func(Migration)) (Migration, error) {
@@ -22,8 +22,8 @@ func (m *mover) Migrate(ctx context.Context, name string, options MigrationOptio
 	return Migration{VM: name, Phase: MigrationDone}, nil
 }
 
-// TestMigrateAtTheOwner: a request that goes on beyond its first words, asked of the other
-// node, is carried out whole.
+// TestMigrateIsForwardedToOwner checks that a forwarded request runs to completion after its
+// response has started streaming.
 func TestMigrateAtTheOwner(t *testing.T) {
 	_, second, c, _ := pair(t)
 	moves := &mover{}

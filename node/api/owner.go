@@ -14,16 +14,17 @@ import (
 )
 
 const (
-	// showBound is how long the owner may take to show a guest before what is
-	// known here is shown.
+	// showTimeout limits how long the owner may take to describe a guest. After that, this node
+	// responds with its own view.
 	showBound = 2 * time.Second
-	// watchEvery is how often this node checks that the owner is still there while
-	// the owner works on a request. A connection to a dead host does not end itself.
+	// ownerCheckInterval is how often this node checks that the owner is still reachable while the
+	// owner serves a forwarded request. A connection to a dead host does not close by itself.
 	watchEvery = 500 * time.Millisecond
 )
 
-// atOwner passes the request to the peer if the peer owns the guest. If the peer does
-// not answer, a request to show the guest is answered with what this node knows.
+// forwardToOwner returns a handler that forwards the request to the peer if the peer owns the
+// guest, and calls local otherwise. If the peer does not respond, a request to show the guest falls
+// back to this node's view.
 func (b *Backend) atOwner(here http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(forwarded) != "" {
@@ -57,8 +58,8 @@ func (b *Backend) proxy(peer http.RoundTripper) *httputil.ReverseProxy {
 	}
 }
 
-// showElsewhere asks the owner to show the guest. If its answer is incomplete, this
-// node answers instead.
+// showFromOwner forwards a request to show a guest. If the owner's response fails or is incomplete,
+// local serves the request instead.
 func (b *Backend) showElsewhere(w http.ResponseWriter, r *http.Request, peer http.RoundTripper, here http.HandlerFunc) {
 	ctx, cancel := context.WithTimeout(r.Context(), showBound)
 	defer cancel()
@@ -79,10 +80,10 @@ func (b *Backend) showElsewhere(w http.ResponseWriter, r *http.Request, peer htt
 	proxy.ServeHTTP(w, r.WithContext(ctx))
 }
 
-// passOn passes a request to the owner, and gives up when the owner is gone.
+// forward proxies a request to the owner, and aborts it if the owner becomes unreachable.
 func (b *Backend) passOn(w http.ResponseWriter, r *http.Request, peer http.RoundTripper) {
-	// Read here: the server closes the body with the first word of the answer, and what
-	// still reads it then would break the request off.
+	// Buffer the body first. The server closes the body when the response starts, and a proxy that
+	// was still reading the body would then abort the request.
 	body, err := readBody(r)
 	if err != nil {
 		b.fail(w, r, err)
@@ -105,7 +106,7 @@ func (b *Backend) passOn(w http.ResponseWriter, r *http.Request, peer http.Round
 	proxy.ServeHTTP(w, r.WithContext(ctx))
 }
 
-// watch cancels when two checks in a row find the owner gone.
+// watchOwner calls cancel when two consecutive checks find the owner unreachable.
 func (b *Backend) watch(ctx context.Context, name string, cancel context.CancelCauseFunc) {
 	ticker := time.NewTicker(watchEvery)
 	defer ticker.Stop()

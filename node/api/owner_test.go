@@ -14,13 +14,14 @@ import (
 	"time"
 )
 
-// pair is two agents; a guest belongs to the second one.
+// startPair starts two fake agents, of which the second owns the guest. c is a client of the first
+// agent, and stop stops the second.
 func pair(t *testing.T) (first, second *fake, c *Client, stop func()) {
 	first, second = &fake{vm: VM{Name: "web", State: "unknown", Node: "a"}}, &fake{vm: VM{Name: "web", State: "running", Node: "b"}}
 	socket := filepath.Join(t.TempDir(), "b")
 	stop = serveAt(t, second, socket)
 	first.route = func(string) (http.RoundTripper, error) { return transport(socket), nil }
-	// The second one would send everything back: it must not be asked to.
+	// The second agent routes everything back, to expose any request that is forwarded twice.
 	back := transport(serve(t, first))
 	second.route = func(string) (http.RoundTripper, error) { return back, nil }
 	return first, second, clientOf(t, serve(t, first)), stop
@@ -78,12 +79,12 @@ func TestOwnerUnreachable(t *testing.T) {
 	}
 }
 
-// roundTrip is a peer that answers in its own way.
+// roundTripFunc adapts a function to http.RoundTripper, to script the peer's responses.
 type roundTrip func(*http.Request) (*http.Response, error)
 
 func (f roundTrip) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// breaking is a body that breaks in the middle.
+// truncatedBody is a response body that fails midway.
 type breaking struct{ io.Reader }
 
 func newBreaking(text string) io.ReadCloser {
@@ -123,7 +124,7 @@ func TestOwnerFailsInMidFlight(t *testing.T) {
 		t.Errorf("a stop whose answer is cut: %v", err)
 	}
 
-	// A peer that falls silent while it works is found gone.
+	// A call is aborted if the peer becomes unreachable while serving it.
 	asked := 0
 	first.route = func(string) (http.RoundTripper, error) {
 		if asked++; asked > 1 {
@@ -136,12 +137,14 @@ func TestOwnerFailsInMidFlight(t *testing.T) {
 	}
 }
 
-// guestLine is a guest's serial line that answers every line it is sent.
+// echoConsole returns a fake serial console that echoes each line in angle brackets, and closes on
+// "off".
 func guestLine() (io.ReadWriteCloser, error) {
 	here, guest := net.Pipe()
 	go func() {
 		defer guest.Close()
-		// A line may come in pieces: what a server has read ahead comes first.
+		// A line may arrive in pieces, because the server first sends the bytes that it has
+		// buffered.
 		for lines := bufio.NewScanner(guest); lines.Scan(); {
 			if lines.Text() == "off" {
 				return
@@ -191,7 +194,8 @@ func TestConsole(t *testing.T) {
 	}
 }
 
-// A user who leaves frees the guest's line, and so does an agent that stops.
+// TestConsoleEnds checks that the guest's console is released when the client disconnects and when
+// the agent stops.
 func TestConsoleEnds(t *testing.T) {
 	here, guest := net.Pipe()
 	f := &fake{console: func() (io.ReadWriteCloser, error) { return here, nil }}
@@ -232,7 +236,7 @@ func TestEventsFollow(t *testing.T) {
 	if !errors.Is(err, context.Canceled) || len(got) != 1 || got[0].Kind != "x" || !got[0].Time.Equal(exampleTime().Time) {
 		t.Fatal(got, err)
 	}
-	<-f.ended // the server's side goes when its client goes
+	<-f.ended // the server ends the stream when the client disconnects
 	if want := `events "w&b" true false`; f.noted()[0] != want {
 		t.Errorf("%s, want %s", f.noted()[0], want)
 	}

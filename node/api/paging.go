@@ -7,10 +7,10 @@ import (
 	"strconv"
 )
 
-// eventPage is how many events a client asks for at a time.
+// eventPageSize is the number of events that a client requests at a time.
 const eventPage = 5000
 
-// count reads a whole number of a request's query; 0: it is absent.
+// count parses a query parameter as an unsigned integer. It returns 0 if the parameter is absent.
 func count(r *http.Request, name string) (uint64, error) {
 	text := r.URL.Query().Get(name)
 	if text == "" {
@@ -23,7 +23,8 @@ func count(r *http.Request, name string) (uint64, error) {
 	return n, nil
 }
 
-// pageOf applies offset and limit to the answer of a GET request, if that answer is a list.
+// paginate applies the offset and limit parameters to the result of a GET request, if the result is
+// a slice.
 func pageOf(r *http.Request, answer any) (any, error) {
 	list := reflect.ValueOf(answer)
 	if r.Method != http.MethodGet || list.Kind() != reflect.Slice {
@@ -44,14 +45,15 @@ func pageOf(r *http.Request, answer any) (any, error) {
 	return list.Slice(int(offset), int(end)).Interface(), nil
 }
 
-// Events calls each for every event the filter selects, until each fails or, when following, ctx
-// ends; then it returns ctx's error. Without Follow it asks for one page at a time.
+// Events calls each for every event that matches filter, until each fails. With filter.Follow,
+// Events runs until ctx is done and then returns ctx's error. Otherwise it fetches one page at a
+// time.
 func (c *Client) Events(ctx context.Context, filter EventFilter, each func(Event) error) error {
 	if filter.Follow {
 		return c.events(ctx, filter, 0, each)
 	}
 	for {
-		// A page is read whole, so that a slow consumer occupies nothing in the agent.
+		// Buffer the whole page, so that a slow consumer holds no resources in the agent.
 		var page []Event
 		failed := c.events(ctx, filter, eventPage, func(event Event) error { page = append(page, event); return nil })
 		for _, event := range page {
@@ -59,7 +61,7 @@ func (c *Client) Events(ctx context.Context, filter EventFilter, each func(Event
 				return err
 			}
 		}
-		if failed != nil || len(page) != eventPage { // an older agent ignores the limit
+		if failed != nil || len(page) != eventPage { // older agents ignore the limit
 			return failed
 		}
 		filter.After = page[len(page)-1].Sequence

@@ -10,13 +10,14 @@ import (
 	"sync/atomic"
 )
 
-// backlog is how many lines of progress wait for a client. Beyond it the oldest are dropped.
+// maxProgressBacklog is the number of progress lines buffered for a client. When the buffer is
+// full, the oldest lines are dropped.
 const backlog = 256
 
-// progress answers with one JSON object a line: the progress, then the outcome or an error.
-// The work never waits for the client, which may be suspended.
+// streamProgress runs work and responds with one JSON object per line: progress updates, then the
+// result or an error. The work never blocks on the client, which may be suspended.
 func progress[T any](b *Backend, w http.ResponseWriter, r *http.Request, work func(tell func(T)) (T, error)) {
-	lines := make(chan []byte, backlog) // nil ends them
+	lines := make(chan []byte, backlog) // a nil line ends the stream
 	var writer sync.WaitGroup
 	defer writer.Wait()
 	defer pushLine(lines, nil)
@@ -35,13 +36,13 @@ func progress[T any](b *Backend, w http.ResponseWriter, r *http.Request, work fu
 	case err != nil && !begun.Load():
 		b.fail(w, r, err)
 	case err != nil:
-		say(map[string]*Error{"error": AsError(err)}) // the status is sent already
+		say(map[string]*Error{"error": AsError(err)}) // the status code was already sent
 	default:
 		say(last)
 	}
 }
 
-// pushLine adds a line, in place of the oldest if there is no room.
+// pushLine queues a line, and drops the oldest line if the queue is full.
 func pushLine(lines chan []byte, line []byte) {
 	for {
 		select {
@@ -65,8 +66,8 @@ func writeLines(w http.ResponseWriter, lines <-chan []byte) {
 	}
 }
 
-// carryOut asks for something to be done to a guest and reads its progress; the last word is
-// the outcome.
+// streamGuestCall posts an operation on a guest and passes each line of the response to onProgress.
+// The last line is the result.
 func carryOut[T any](ctx context.Context, c *Client, name, verb string, options any, each func(T) error) (last T, err error) {
 	path, err := path("vms", name, "/"+verb)
 	if err != nil {
@@ -75,7 +76,7 @@ func carryOut[T any](ctx context.Context, c *Client, name, verb string, options 
 	return carryOutAt(ctx, c, path, verb+" "+name, options, each)
 }
 
-// carryOutAt is carryOut of what is not done to a guest. what names it.
+// streamCall is like streamGuestCall for an arbitrary path. operation describes the call in errors.
 func carryOutAt[T any](ctx context.Context, c *Client, path, what string, options any, each func(T) error) (last T, err error) {
 	var body bytes.Buffer
 	if options != nil {

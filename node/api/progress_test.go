@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 )
 
-// suspended is a client that reads nothing until it is continued.
+// suspendedClient is a ResponseWriter that blocks until continued is closed.
 type suspended struct {
 	*httptest.ResponseRecorder
 	continued chan struct{}
@@ -18,7 +18,8 @@ func (s suspended) Write(p []byte) (int, error) {
 	return s.ResponseRecorder.Write(p)
 }
 
-// TestSuspendedClient: the work ends without it, and it gets the newest lines and the outcome.
+// TestSuspendedClient checks that the work finishes while the client is not reading, and that the
+// client then receives the newest lines and the result.
 func TestSuspendedClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := suspended{httptest.NewRecorder(), make(chan struct{})}

@@ -1,11 +1,12 @@
 package api
 
-// Promotion is an order that only a person can give: to run a guest on this node although
-// nobody but that person knows that it does not run on the other one.
+// Promotion describes a manual failover to this node. Only an operator can order it, because only
+// the operator can confirm that the guest does not run on the peer.
 type Promotion struct {
-	Command string `json:"command"`  // as it has to be typed on this node
-	PeerOff string `json:"peer_off"` // the node whose host must be off
-	Cost    string `json:"cost"`     // what the guest loses by it
-	// CutOff says why it may be this node whose network fails; empty: there is no sign of that.
+	Command string `json:"command"`  // exact command to run on this node
+	PeerOff string `json:"peer_off"` // node whose host must be powered off
+	Cost    string `json:"cost"`     // what the guest would lose
+	// CutOff explains why this node itself may be the one that is isolated. It is empty if nothing
+	// suggests that.
 	CutOff string `json:"cut_off,omitempty"`
 }

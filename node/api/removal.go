@@ -6,7 +6,7 @@ import (
 	"net/http"
 )
 
-// Removal lists what the removal of a guest has deleted and what it has left.
+// Removal lists the files that removing a guest deleted and the files that it left in place.
 type Removal struct {
 	Deleted []RemovalFile `json:"deleted,omitempty"`
 	Left    []RemovalFile `json:"left,omitempty"`
@@ -16,10 +16,10 @@ type Removal struct {
 type RemovalFile struct {
 	Node string `json:"node"`
 	Path string `json:"path,omitempty"` // empty if only that node knows it
-	What string `json:"what"`           // for people
+	What string `json:"what"`           // human-readable description
 }
 
-// String describes the file for people.
+// String returns a human-readable description of the file.
 func (f RemovalFile) String() string {
 	if f.Path == "" {
 		return fmt.Sprintf("%s on %s", f.What, f.Node)
@@ -27,7 +27,7 @@ func (f RemovalFile) String() string {
 	return fmt.Sprintf("%s on %s (%s)", f.Path, f.Node, f.What)
 }
 
-// Remover is implemented by Machines that report what Remove does to files.
+// Remover is an optional interface of Machines that reports which files a removal deleted.
 type Remover interface {
 	RemoveVM(ctx context.Context, name string, force bool) (Removal, error)
 }
@@ -39,7 +39,7 @@ func (b *Backend) removeVM(r *http.Request) (any, error) {
 	return nil, b.Machines.Remove(r.Context(), r.PathValue("vm"), forced(r))
 }
 
-// RemoveVM is Remove with a report. The report of an older agent is empty.
+// RemoveVM is like Remove, but also returns a report. Older agents return an empty report.
 func (c *Client) RemoveVM(ctx context.Context, name string, force bool) (out Removal, err error) {
 	err = c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("?force=%t", force), nil, &out)
 	return out, err

@@ -5,36 +5,38 @@ import (
 	"net/http"
 )
 
-// ReplicaOptions say what the node that has a guest's replica does for the guest's owner: it keeps
-// the guest as the replica has it, or copies to a place what it has kept.
+// ReplicaOptions is a request from a guest's owner to the node that holds the replica: either
+// snapshot the replica, or copy an existing snapshot to a backup target.
 type ReplicaOptions struct {
-	// Snapshot is the ID of one that is there, which is copied to Place. Empty: one is made.
+	// Snapshot is the ID of an existing snapshot to copy to the target Place. If Snapshot is empty,
+	// a new snapshot is taken.
 	Snapshot string `json:"snapshot,omitempty"`
 	Place    string `json:"place,omitempty"`
 
-	Name        string `json:"name,omitempty"` // of the snapshot that is made
+	Name        string `json:"name,omitempty"` // name of the new snapshot
 	Description string `json:"description,omitempty"`
 	NoMemory    bool   `json:"no_memory,omitempty"`
-	After       Time   `json:"after,omitzero"` // an older instant will not do, by the owner's clock
+	After       Time   `json:"after,omitzero"` // earliest acceptable capture time, by the owner's clock
 }
 
-// ReplicaWork is how far that is, or how it ended.
+// ReplicaWork is the progress or result of a request with ReplicaOptions.
 type ReplicaWork struct {
 	BackupWork
-	// Lacks is why nothing was copied, if the owner can do something about it: one of the words
-	// below, and Reason says more.
+	// Lacks is one of the Lacks constants if nothing was copied for a cause that the owner can
+	// handle. Reason gives the details.
 	Lacks  string `json:"lacks,omitempty"`
 	Reason string `json:"reason,omitempty"`
 }
 
-// What a copy to a place may lack.
+// Values of ReplicaWork.Lacks.
 const (
-	LacksSnapshot = "snapshot" // it is not there any more
-	LacksPlace    = "place"    // that cannot be reached from there
-	LacksRoom     = "room"     // the place is full
+	LacksSnapshot = "snapshot" // the snapshot no longer exists
+	LacksPlace    = "place"    // the target is unreachable from the replica's node
+	LacksRoom     = "room"     // the target is full
 )
 
-// KeepReplica has the node that is asked do so; see BackupClient.Run.
+// KeepReplica asks the node that holds a guest's replica to snapshot the replica or to copy a
+// snapshot to a target. It reports progress like BackupClient.Run.
 func (c BackupClient) KeepReplica(ctx context.Context, vm string, options ReplicaOptions, each func(ReplicaWork) error) (last ReplicaWork, err error) {
 	path, err := path("backup/replicas", vm, "")
 	if err != nil {

@@ -6,10 +6,10 @@ import (
 	"net/url"
 )
 
-// Resizer makes disks larger.
+// Resizer enlarges disks.
 type Resizer interface {
-	// ResizeDisk makes a disk of a guest larger. size is the new size, such as "20G",
-	// or the increase, such as "+5G". force skips the check for free disk space.
+	// ResizeDisk enlarges a guest's disk. size is either the new size, such as "20G", or an
+	// increment, such as "+5G". force skips the free space check.
 	ResizeDisk(ctx context.Context, name, disk, size string, force bool) (VM, error)
 }
 
@@ -21,10 +21,10 @@ func (b *Backend) resizeDisk(r *http.Request) (any, error) {
 	return b.Resizer.ResizeDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), in.Size, forced(r))
 }
 
-// ResizeDisk makes a disk of a guest larger; see Resizer.
+// ResizeDisk enlarges a guest's disk. See Resizer for the format of size.
 func (c *Client) ResizeDisk(ctx context.Context, name, disk, size string) (out VM, err error) {
 	rest := "/disks/" + url.PathEscape(disk) + "/resize" + c.query(nil)
-	if disk == "" || disk == "." || disk == ".." { // a step of the path
+	if disk == "" || disk == "." || disk == ".." { // would change the URL path
 		return out, Errorf(NotFound, "%s has no disk %q", name, disk)
 	}
 	return out, c.callVM(ctx, http.MethodPost, "vms", name, rest, map[string]string{"size": size}, &out)

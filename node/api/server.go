@@ -15,14 +15,13 @@ import (
 	"vmctl/vm/parse"
 )
 
-// maxBody bounds what a request may send: a spec is a few kilobytes.
+// maxBody is the maximum size of a request body. A spec takes only a few kilobytes.
 const maxBody = 1 << 20
 
-// forwarded marks a request that has come from the peer's agent, so that it is
-// never passed on again.
+// forwardedHeader marks a request from the peer's agent. Such a request is never forwarded again.
 const forwarded = "Vmctl-Forwarded-By"
 
-// Backend is everything the server calls.
+// Backend holds the implementations that the API server calls.
 type Backend struct {
 	Node         string
 	Machines     Machines
@@ -54,12 +53,13 @@ type Backend struct {
 	Gatekeeper  Gatekeeper
 	Alarmer     Alarmer
 
-	// Adopted is closed when the agent has adopted the guests that were running. Requests that
-	// change something wait for it, because they would take such a guest for stopped. Nil: none waits.
+	// Adopted is closed once the agent has adopted the guests that were already running. Requests
+	// that change state wait for it, because they would otherwise treat those guests as stopped. If
+	// Adopted is nil, no request waits.
 	Adopted <-chan struct{}
 }
 
-// Handler serves the API.
+// Handler returns the HTTP handler of the API.
 func (b *Backend) Handler() http.Handler {
 	mux := b.routes()
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
@@ -82,10 +82,10 @@ func (b *Backend) afterAdoption(next http.Handler) http.Handler {
 	})
 }
 
-// Patterns are those of all calls.
+// Patterns returns the http.ServeMux patterns of all routes.
 func (b *Backend) Patterns() []string { return b.routes().patterns }
 
-// routes know what they serve.
+// routeMux is an http.ServeMux that records the patterns registered through HandleFunc.
 type routes struct {
 	http.ServeMux
 	patterns []string
@@ -125,7 +125,7 @@ func (b *Backend) routes() *routes {
 	return mux
 }
 
-// contained makes a panic in one call a failure of that call only.
+// recoverPanics confines a panic in a handler to a failure of that one call.
 func (b *Backend) contained(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
@@ -133,7 +133,7 @@ func (b *Backend) contained(next http.Handler) http.Handler {
 			if p == nil {
 				return
 			}
-			if p == http.ErrAbortHandler { // an answer that cannot be completed
+			if p == http.ErrAbortHandler { // a deliberately aborted response
 				panic(p)
 			}
 			b.Log.Error("an API call failed because of a bug in the agent", "method", r.Method, "path", r.URL.Path, "panic", p, "stack", string(debug.Stack()))
@@ -272,7 +272,7 @@ func (b *Backend) promote(r *http.Request) (any, error) {
 	return b.Operator.Promote(r.Context(), r.PathValue("vm"), in.ConfirmPeerOff)
 }
 
-// reply makes a handler of a function that returns a value to encode.
+// jsonHandler returns a handler that calls serve and encodes the result as JSON.
 func reply(b *Backend, serve func(*http.Request) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		value, err := serve(r)
@@ -298,7 +298,7 @@ func reply(b *Backend, serve func(*http.Request) (any, error)) http.HandlerFunc 
 	}
 }
 
-// take is reply to a request with a body.
+// jsonBodyHandler is like jsonHandler, but first decodes the JSON request body into a T.
 func take[T any](b *Backend, serve func(*http.Request, T) (any, error)) http.HandlerFunc {
 	return reply(b, func(r *http.Request) (any, error) {
 		var in T
@@ -311,7 +311,7 @@ func take[T any](b *Backend, serve func(*http.Request, T) (any, error)) http.Han
 
 func (b *Backend) fail(w http.ResponseWriter, r *http.Request, err error) {
 	e := AsError(err)
-	if r.Context().Err() != nil { // nobody listens, or everybody must be told
+	if r.Context().Err() != nil { // either the client is gone or the agent is stopping
 		e = Errorf(Unreachable, "%s %s: the agent is stopping", r.Method, r.URL.Path)
 	}
 	if errors.Is(err, vm.ErrBadSpec) {

@@ -9,34 +9,34 @@ import (
 	"vmctl/vm"
 )
 
-// Snapshot is a guest as it was at one instant, kept on a node.
+// Snapshot describes a point-in-time copy of a guest that is stored on a node.
 type Snapshot struct {
-	VM          string   `json:"vm"` // name of the guest
+	VM          string   `json:"vm"` // guest name
 	UUID        string   `json:"uuid"`
 	Name        string   `json:"name"`
 	ID          string   `json:"id"`
-	Node        string   `json:"node"`  // that took it
-	Nodes       []string `json:"nodes"` // that have it
+	Node        string   `json:"node"`  // node that took the snapshot
+	Nodes       []string `json:"nodes"` // nodes that hold a copy
 	Time        Time     `json:"time"`
 	Description string   `json:"description"`
 	Expires     *Time    `json:"expires,omitempty"`
-	// Parent is the name of the snapshot that the guest went on from; empty: there is none
-	// left. Current: the guest goes on from this one now.
+	// Parent is the name of the snapshot from which this one descends, or empty if no ancestor
+	// remains. Current is set if the guest's present state descends directly from this snapshot.
 	Parent  string `json:"parent"`
 	Current bool   `json:"current"`
 
-	State    string  `json:"state"`    // of the guest then
-	Memory   bool    `json:"memory"`   // it goes on where it was; else it boots
-	Quiesced bool    `json:"quiesced"` // its file systems were frozen for it
+	State    string  `json:"state"`    // guest state at the time of the snapshot
+	Memory   bool    `json:"memory"`   // includes RAM, so a restore resumes instead of booting
+	Quiesced bool    `json:"quiesced"` // the guest's file systems were frozen
 	PauseMS  float64 `json:"pause_ms"`
 
-	Bytes       int64          `json:"bytes"`        // of its content
-	StoredBytes int64          `json:"stored_bytes"` // that it added to what was kept
+	Bytes       int64          `json:"bytes"`        // logical size
+	StoredBytes int64          `json:"stored_bytes"` // data added to the snapshot store
 	MemoryBytes int64          `json:"memory_bytes"`
 	Disks       []SnapshotDisk `json:"disks"`
 	Machine     string         `json:"machine"`
 	QEMU        string         `json:"qemu"`
-	Spec        *vm.Spec       `json:"spec,omitempty"` // not in lists
+	Spec        *vm.Spec       `json:"spec,omitempty"` // omitted in lists
 }
 
 // SnapshotDisk is a disk of a snapshot.
@@ -45,75 +45,78 @@ type SnapshotDisk struct {
 	Size int64  `json:"size"`
 }
 
-// SnapshotWork is how far something done with a snapshot is, or how it ended.
+// SnapshotWork is the progress or result of a snapshot operation.
 type SnapshotWork struct {
 	VM       string  `json:"vm"`
 	Snapshot string  `json:"snapshot"`
 	Phase    string  `json:"phase"`
-	Progress float64 `json:"progress"` // 0 to 1, of the phase
+	Progress float64 `json:"progress"` // progress of the current phase, 0 to 1
 
 	DoneBytes  int64 `json:"done_bytes"`
 	TotalBytes int64 `json:"total_bytes"`
 
-	// Result is what there is at the end of a creation, Kept what a restore has kept of the
-	// guest as it was before.
+	// Result is the snapshot that was created. Kept names the snapshot in which a restore saved the
+	// guest's previous state.
 	Result *Snapshot `json:"result,omitempty"`
 	Kept   string    `json:"kept,omitempty"`
-	// Resumed: the guest went on with its memory.
+	// Resumed is set if the guest resumed from the snapshot's memory.
 	Resumed bool `json:"resumed,omitempty"`
-	// Checked are the snapshots that were verified, Damaged says of some what is wrong.
+	// Checked lists the snapshots that were verified. Damaged maps each damaged snapshot to its
+	// problem.
 	Checked  []string          `json:"checked,omitempty"`
 	Damaged  map[string]string `json:"damaged,omitempty"`
 	Warnings []string          `json:"warnings,omitempty"`
 }
 
-// The phases of a SnapshotWork.
+// Values of SnapshotWork.Phase.
 const (
-	SnapshotTaking    = "taking"    // the guest runs, and its memory is copied on its host
-	SnapshotStoring   = "storing"   // the guest does not notice
-	SnapshotRestoring = "restoring" // disks are written beside the guest's
+	SnapshotTaking    = "taking"    // memory is copied locally while the guest runs
+	SnapshotStoring   = "storing"   // the capture is stored; the guest is unaffected
+	SnapshotRestoring = "restoring" // restored disks are staged next to the current ones
 	SnapshotStarting  = "starting"
 	SnapshotVerifying = "verifying"
 	SnapshotDone      = "done"
 )
 
-// SnapshotOptions say how a snapshot is taken.
+// SnapshotOptions holds the parameters for taking a snapshot.
 type SnapshotOptions struct {
-	Name           string  `json:"name"` // empty: the time
+	Name           string  `json:"name"` // defaults to a timestamp
 	Description    string  `json:"description"`
 	NoMemory       bool    `json:"no_memory"`
-	Quiesce        bool    `json:"quiesce"`         // have the guest's agent freeze its file systems meanwhile
-	ExpiresSeconds float64 `json:"expires_seconds"` // it is removed then; 0: it stays
-	Backup         bool    `json:"-"`               // see snapshot.Record; not for users
-	Passing        bool    `json:"-"`               // the same
+	Quiesce        bool    `json:"quiesce"`         // freeze the file systems through the guest agent
+	ExpiresSeconds float64 `json:"expires_seconds"` // time until automatic removal; 0 means never
+	Backup         bool    `json:"-"`               // internal: taken for a backup; see snapshot.Record
+	Passing        bool    `json:"-"`               // internal: temporary; see snapshot.Record
 }
 
-// RestoreOptions say how a guest goes back to a snapshot.
+// RestoreOptions holds the parameters for reverting a guest to a snapshot.
 type RestoreOptions struct {
-	DiscardCurrent bool `json:"discard_current"` // keep no snapshot of the guest as it is
-	NoMemory       bool `json:"no_memory"`       // boot it
+	DiscardCurrent bool `json:"discard_current"` // do not snapshot the current state first
+	NoMemory       bool `json:"no_memory"`       // boot instead of resuming
 	Force          bool `json:"force"`           // skip the checks of disk space and failover capacity
 }
 
-// CloneOptions say what a snapshot becomes.
+// CloneOptions holds the parameters for creating a guest from a snapshot.
 type CloneOptions struct {
-	Name string `json:"name"` // of the new guest
-	// Memory: it goes on where the old one was, and takes itself for that.
+	Name string `json:"name"` // name of the new guest
+	// Memory resumes the clone from the snapshot's memory. The software in the clone then still has
+	// the original guest's identity.
 	Memory bool `json:"memory"`
 	Start  bool `json:"start"`
 	Force  bool `json:"force"`
 }
 
-// Snapshotter keeps guests as they were. tell hears the progress and may be called often.
+// Snapshotter manages snapshots. tell is a progress callback and may be called frequently.
 type Snapshotter interface {
 	TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, tell func(SnapshotWork)) (SnapshotWork, error)
-	// Snapshots lists those of a guest, or of all guests if vm is empty.
+	// Snapshots lists the snapshots of a guest, or of all guests if vm is empty.
 	Snapshots(ctx context.Context, vm string) ([]Snapshot, error)
 	ShowSnapshot(ctx context.Context, vm, name string) (Snapshot, error)
 	RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, tell func(SnapshotWork)) (SnapshotWork, error)
 	CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, tell func(SnapshotWork)) (SnapshotWork, error)
 	RemoveSnapshot(ctx context.Context, vm, name string) error
-	// VerifySnapshots reads all of a snapshot, or of all of the guest's if name is empty.
+	// VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if
+	// name is empty.
 	VerifySnapshots(ctx context.Context, vm, name string, tell func(SnapshotWork)) (SnapshotWork, error)
 }
 
@@ -134,7 +137,7 @@ func (b *Backend) snapshotRoutes(mux *routes) {
 	mux.HandleFunc("POST /v1/vms/{vm}/verify-snapshots", b.atOwner(snapshotWork(b, b.Snapshotter.VerifySnapshots)))
 }
 
-// snapshotWork carries out what has options and tells its progress.
+// snapshotHandler returns a handler that decodes options, runs do and streams its progress.
 func snapshotWork[T any](b *Backend, do func(context.Context, string, T, func(SnapshotWork)) (SnapshotWork, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var options T
@@ -156,15 +159,15 @@ func namedWork[T any](b *Backend, do func(context.Context, string, string, T, fu
 	}
 }
 
-// snapshotPath is the path of a call about one snapshot.
+// snapshotPath returns the URL path of a snapshot, relative to its guest.
 func snapshotPath(name, rest string) (string, error) {
-	if name == "" || name == "." || name == ".." { // a step of the path
+	if name == "" || name == "." || name == ".." { // would change the URL path
 		return "", Errorf(NotFound, "no snapshot is named %q", name)
 	}
 	return "snapshots/" + url.PathEscape(name) + rest, nil
 }
 
-// Snapshots lists those of a guest, or of all guests if vm is empty.
+// Snapshots lists the snapshots of a guest, or of all guests if vm is empty.
 func (c *Client) Snapshots(ctx context.Context, vm string) (out []Snapshot, err error) {
 	if vm == "" {
 		return out, c.call(ctx, http.MethodGet, "/v1/snapshots", nil, &out)
@@ -172,7 +175,7 @@ func (c *Client) Snapshots(ctx context.Context, vm string) (out []Snapshot, err 
 	return out, c.callVM(ctx, http.MethodGet, "vms", vm, "/snapshots", nil, &out)
 }
 
-// Snapshot shows one.
+// Snapshot returns the named snapshot of a guest.
 func (c *Client) Snapshot(ctx context.Context, vm, name string) (out Snapshot, err error) {
 	path, err := snapshotPath(name, "")
 	if err != nil {
@@ -181,7 +184,7 @@ func (c *Client) Snapshot(ctx context.Context, vm, name string) (out Snapshot, e
 	return out, c.callVM(ctx, http.MethodGet, "vms", vm, "/"+path, nil, &out)
 }
 
-// RemoveSnapshot removes one.
+// RemoveSnapshot removes the named snapshot of a guest.
 func (c *Client) RemoveSnapshot(ctx context.Context, vm, name string) error {
 	path, err := snapshotPath(name, "")
 	if err != nil {
@@ -190,12 +193,13 @@ func (c *Client) RemoveSnapshot(ctx context.Context, vm, name string) error {
 	return c.callVM(ctx, http.MethodDelete, "vms", vm, "/"+path, nil, nil)
 }
 
-// TakeSnapshot takes one. each is called with the progress, and last with the outcome.
+// TakeSnapshot takes a snapshot of a guest. It calls onProgress with each progress update, and
+// finally with the result.
 func (c *Client) TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, each func(SnapshotWork) error) (SnapshotWork, error) {
 	return c.snapshotWork(ctx, vm, "snapshots", options, each)
 }
 
-// RestoreSnapshot has a guest go back to one; see TakeSnapshot.
+// RestoreSnapshot reverts a guest to a snapshot. It reports progress like TakeSnapshot.
 func (c *Client) RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, each func(SnapshotWork) error) (last SnapshotWork, err error) {
 	path, err := snapshotPath(name, "/restore")
 	if err != nil {
@@ -204,7 +208,7 @@ func (c *Client) RestoreSnapshot(ctx context.Context, vm, name string, options R
 	return c.snapshotWork(ctx, vm, path, options, each)
 }
 
-// CloneSnapshot makes a new guest of one; see TakeSnapshot.
+// CloneSnapshot creates a guest from a snapshot. It reports progress like TakeSnapshot.
 func (c *Client) CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, each func(SnapshotWork) error) (last SnapshotWork, err error) {
 	path, err := snapshotPath(name, "/clone")
 	if err != nil {
@@ -213,8 +217,8 @@ func (c *Client) CloneSnapshot(ctx context.Context, vm, name string, options Clo
 	return c.snapshotWork(ctx, vm, path, options, each)
 }
 
-// VerifySnapshots reads all of one, or of all of the guest's if name is empty; see
-// TakeSnapshot.
+// VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if name
+// is empty. It reports progress like TakeSnapshot.
 func (c *Client) VerifySnapshots(ctx context.Context, vm, name string, each func(SnapshotWork) error) (SnapshotWork, error) {
 	return c.snapshotWork(ctx, vm, "verify-snapshots", name, each)
 }
@@ -227,7 +231,7 @@ func (c *Client) snapshotWork(ctx context.Context, vm, verb string, options any,
 	return last, err
 }
 
-// ExpiresAfter is how long a snapshot is kept; 0: it stays.
+// ExpiresAfter returns how long the snapshot is retained; 0 means indefinitely.
 func (o SnapshotOptions) ExpiresAfter() time.Duration {
 	return time.Duration(o.ExpiresSeconds * float64(time.Second))
 }

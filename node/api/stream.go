@@ -13,10 +13,10 @@ import (
 	"vmctl/vm"
 )
 
-// consoleProtocol names the raw byte stream a console request upgrades to.
+// consoleProtocol is the HTTP Upgrade token for the raw byte stream of a console.
 const consoleProtocol = "vmctl-console"
 
-// events streams one JSON object a line.
+// events streams the event log as one JSON object per line.
 func (b *Backend) events(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	filter := EventFilter{VM: query.Get("vm"), Follow: query.Get("follow") == "true", Peer: query.Get("peer") == "true"}
@@ -43,7 +43,7 @@ func (b *Backend) events(w http.ResponseWriter, r *http.Request) {
 	encoder := json.NewEncoder(w)
 	for event, err := range b.Observer.Events(r.Context(), filter) {
 		if err != nil {
-			_ = encoder.Encode(map[string]*Error{"error": AsError(err)}) // the status is sent already
+			_ = encoder.Encode(map[string]*Error{"error": AsError(err)}) // the status code was already sent
 			return
 		}
 		if sent++; encoder.Encode(event) != nil || sent == limit || filter.Follow && flusher.Flush() != nil {
@@ -52,7 +52,7 @@ func (b *Backend) events(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// console joins the client to the guest's serial line, or its screen, until either end closes.
+// console connects the client to the guest's serial console or VNC server until either side closes.
 func (b *Backend) console(w http.ResponseWriter, r *http.Request) {
 	if r.Header.Get("Upgrade") != consoleProtocol {
 		b.fail(w, r, Errorf(Usage, "a console needs an Upgrade to %s", consoleProtocol))
@@ -73,7 +73,7 @@ func (b *Backend) console(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer conn.Close()
-	// The server forgets a connection that was taken over.
+	// http.Server does not close hijacked connections on shutdown.
 	defer context.AfterFunc(r.Context(), func() { conn.Close(); line.Close() })()
 	done := make(chan struct{})
 	go func() {
@@ -86,7 +86,7 @@ func (b *Backend) console(w http.ResponseWriter, r *http.Request) {
 	<-done
 }
 
-// logs sends the serial log, and with follow=true what is added to it.
+// logs sends the serial log. With follow=true it also streams new output.
 func (b *Backend) logs(w http.ResponseWriter, r *http.Request) {
 	path, err := b.Operator.SerialLog(r.Context(), r.PathValue("vm"))
 	if err != nil {
@@ -116,7 +116,7 @@ func (b *Backend) logs(w http.ResponseWriter, r *http.Request) {
 	follow(r.Context(), w, file)
 }
 
-// followInterval is how often a followed log is looked at.
+// followInterval is how often a followed log is polled.
 const followInterval = 200 * time.Millisecond
 
 func follow(ctx context.Context, w http.ResponseWriter, file *os.File) {
@@ -141,7 +141,7 @@ func follow(ctx context.Context, w http.ResponseWriter, file *os.File) {
 	}
 }
 
-// fromItsBeginning goes back to that of a log that was cut since it was read.
+// rewindIfTruncated seeks to the start of a log that was truncated since the last read.
 func fromItsBeginning(file *os.File) error {
 	at, err := file.Seek(0, io.SeekCurrent)
 	if err != nil {

@@ -1,21 +1,21 @@
 package api
 
-// States of a Trial.
+// Values of Trial.State.
 const (
 	TrialUnknown = "unknown" // not tested yet
 	TrialLoads   = "loads"
 	TrialRefused = "refused"
 )
 
-// Trial is the result of a test: can the peer's QEMU load a state of the guest's
-// machine that this node's QEMU has saved? Until the test succeeds, the guest counts
-// as protected by `restart` only: the peer would boot it.
+// Trial is the result of the compatibility check, which tests whether the peer's QEMU can load the
+// guest's machine state as saved by this node's QEMU. Until the check passes, the guest only counts
+// as protected at level "restart", because the peer would boot it.
 type Trial struct {
 	State  string `json:"state"`
 	Reason string `json:"reason,omitempty"`
 }
 
-// Why says why the guest does not count as one that the peer can resume.
+// Why explains why the peer is not considered able to resume the guest. t may be nil.
 func (t *Trial) Why() string {
 	switch {
 	case t != nil && t.State == TrialRefused:
@@ -26,8 +26,8 @@ func (t *Trial) Why() string {
 	return "it is not known yet whether the peer can load its state"
 }
 
-// Covered is the protection that the guest has now: the level that its user asked for,
-// or a lower one.
+// Covered returns the guest's effective protection level, which may be lower than the configured
+// level.
 func (v VM) Covered() string {
 	switch {
 	case v.Replica == nil || v.Replica.State != "synced" || v.Replica.Lacks != "":

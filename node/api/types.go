@@ -2,7 +2,7 @@ package api
 
 import "time"
 
-// Time is RFC 3339 with milliseconds in JSON.
+// Time is a time.Time that is encoded in JSON as RFC 3339 with milliseconds.
 type Time struct{ time.Time }
 
 const timeLayout = "2006-01-02T15:04:05.000Z07:00"
@@ -16,7 +16,7 @@ func (t *Time) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// MarshalJSON keeps the embedded time's own encoding out of the way.
+// MarshalJSON overrides the encoding of the embedded time.Time.
 func (t Time) MarshalJSON() ([]byte, error) {
 	text, err := t.MarshalText()
 	return append(append([]byte{'"'}, text...), '"'), err
@@ -30,127 +30,131 @@ func (t *Time) UnmarshalJSON(data []byte) error {
 	return t.UnmarshalText(data[1 : len(data)-1])
 }
 
-// Words of VM.State beside those of QEMU.
+// Values of VM.State in addition to QEMU's run states.
 const (
 	StateFrozen  = "frozen"
 	StateUnknown = "unknown"
 )
 
-// VM is what `vmctl vm show` prints. State uses QEMU's run-state words, plus
-// "stopped", "frozen" (its lease has run out) and "unknown" (its owner cannot
-// be asked).
+// VM describes a guest, as `vmctl vm show` prints it. State is a QEMU run state, "stopped",
+// "frozen" (the lease has expired) or "unknown" (the owner is unreachable).
 type VM struct {
 	Name       string      `json:"name"`
 	UUID       string      `json:"uuid"`
 	State      string      `json:"state"`
-	Reason     string      `json:"reason,omitempty"` // why the state is what it is
+	Reason     string      `json:"reason,omitempty"` // explains State
 	Owner      string      `json:"owner"`
 	Epoch      uint64      `json:"epoch"`
-	Node       string      `json:"node"` // the node that answers
-	Run        bool        `json:"run"`  // wanted to be running
+	Node       string      `json:"node"` // node that served the request
+	Run        bool        `json:"run"`  // the desired state is running
 	Protection Protection  `json:"protection"`
-	RPOSeconds *float64    `json:"rpo_seconds"` // age of the newest checkpoint on the peer; null without one
+	RPOSeconds *float64    `json:"rpo_seconds"` // age of the newest checkpoint on the peer; null if there is none
 	Checkpoint *Checkpoint `json:"checkpoint"`
 	Replica    *Replica    `json:"replica"`
 	Lease      *Lease      `json:"lease"`
-	GuestAgent *GuestAgent `json:"guest_agent,omitempty"` // null: not running, or no port for one
+	GuestAgent *GuestAgent `json:"guest_agent,omitempty"` // nil if the guest is not running or has no agent port
 	PID        int         `json:"pid"`
 	QMPSocket  string      `json:"qmp_socket"`
 	SerialLog  string      `json:"serial_log"`
-	VNCSocket  string      `json:"vnc_socket,omitempty"` // of its screen on its owner; empty: none, or not running
+	VNCSocket  string      `json:"vnc_socket,omitempty"` // path on the owner; empty without a screen or when not running
 	CPUs       int         `json:"cpus"`
 	Memory     string      `json:"memory"`
 	Restarts   int         `json:"restarts"`
 	Spec       any         `json:"spec,omitempty"`
-	// Booted is set if the running QEMU is known to have booted the guest, and not resumed it.
+	// Booted is set if the running QEMU is known to have booted the guest rather than resumed it.
 	Booted bool `json:"booted,omitempty"`
-	// CPUModel is the spec's CPU model in short, with the name of its level.
+	// CPUModel is a short form of the spec's CPU model, including the name of its level.
 	CPUModel string    `json:"cpu_model,omitempty"`
-	Home     string    `json:"home,omitempty"` // the node its user placed it on
+	Home     string    `json:"home,omitempty"` // preferred node, chosen by the user
 	Recovery *Recovery `json:"recovery,omitempty"`
-	Warnings []string  `json:"warnings,omitempty"` // about what was just done
-	Arriving *Arriving `json:"arriving,omitempty"` // its memory, after a migration; null: all of it is here
-	Filling  *Filling  `json:"filling,omitempty"`  // its disks, from a backup; null: all is here
-	// Promote is how a user can have it run here; left out unless only a user can decide that.
+	Warnings []string  `json:"warnings,omitempty"` // warnings about the operation just performed
+	Arriving *Arriving `json:"arriving,omitempty"` // post-copy progress; nil once all memory has arrived
+	Filling  *Filling  `json:"filling,omitempty"`  // instant restore progress; nil once the disks are complete
+	// Promote describes the manual failover to this node. It is set only if an operator must make
+	// that decision.
 	Promote *Promotion `json:"promote,omitempty"`
 
-	Disks     []DiskFile `json:"disks,omitempty"`     // on its owner
-	Addresses []string   `json:"addresses,omitempty"` // of the running guest, as far as they are known; the first is the one to use
+	Disks     []DiskFile `json:"disks,omitempty"`     // disk files on the owner
+	Addresses []string   `json:"addresses,omitempty"` // known addresses of the running guest, preferred address first
 
-	Kept   []Kept       `json:"kept,omitempty"`   // disks that former owners wrote last
-	Backup *GuestBackup `json:"backup,omitempty"` // left out if it was never backed up
+	Kept   []Kept       `json:"kept,omitempty"`   // diverged disks of former owners
+	Backup *GuestBackup `json:"backup,omitempty"` // omitted if the guest was never backed up
 
-	// Verified is the last verification of its replica by this owner.
+	// Verified is the last replica verification by the current owner.
 	Verified *Verification `json:"verified,omitempty"`
 }
 
-// DiskFile is where a disk of a guest is.
+// DiskFile is the location of a guest's disk.
 type DiskFile struct {
 	Name   string `json:"name"`
 	Path   string `json:"path"`
 	Format string `json:"format"`
-	// Displaced: the disk was given with path=, and is not in that file.
+	// Displaced is set if the disk was specified with path= but currently lives in another file.
 	Displaced bool `json:"displaced,omitempty"`
-	// Returning: the disk is being copied back to that file.
+	// Returning is set while the disk is being copied back to its path= file.
 	Returning bool `json:"returning,omitempty"`
 }
 
-// Filling are disks of a guest that runs before all of them has come from a backup.
+// Filling is the progress of an instant restore, in which a guest runs while its disks are streamed
+// from a backup.
 type Filling struct {
 	Place    string  `json:"place"`
-	Backup   string  `json:"backup"`   // its ID
+	Backup   string  `json:"backup"`   // backup ID
 	Progress float64 `json:"progress"` // 0 to 1
-	// Protection is the level that the guest has again when all is here; empty: none.
+	// Protection is the level that the guest regains when its disks are complete; empty means none.
 	Protection string `json:"protection,omitempty"`
 }
 
-// Arriving is the memory of a guest that runs before all of it has come.
+// Arriving is the progress of a post-copy migration, in which a guest runs before all its memory
+// has arrived.
 type Arriving struct {
-	From     string  `json:"from"`     // the node that has the rest
+	From     string  `json:"from"`     // node that holds the remaining memory
 	Progress float64 `json:"progress"` // 0 to 1
 }
 
-// Recovery says how far the start of a guest on this node is, or its move back home.
-// State is one of idle, waiting, starting, running, retrying, failed, left.
+// Recovery is the progress of starting a guest on this node, or of its failback to its home node.
+// State is one of idle, waiting, starting, running, retrying, failed and left.
 type Recovery struct {
 	State  string `json:"state"`
 	Reason string `json:"reason,omitempty"`
 }
 
-// Protection says how a guest is protected.
+// Protection describes a guest's protection settings and status.
 type Protection struct {
 	Level           string  `json:"level"`
-	Now             string  `json:"now,omitempty"` // the level that holds now, as the owner says
+	Now             string  `json:"now,omitempty"` // effective level, as reported by the owner
 	IntervalSeconds float64 `json:"interval_seconds"`
-	ResyncRate      int64   `json:"resync_rate,omitempty"` // bytes a second; 0: no bound
+	ResyncRate      int64   `json:"resync_rate,omitempty"` // bytes per second; 0 means unlimited
 	Degraded        string  `json:"degraded,omitempty"`    // with level ft: run or hold
-	// LatencySeconds is how long output may be held at the median, with level ft.
+	// LatencySeconds is the limit on the median output buffering delay at level ft.
 	LatencySeconds float64 `json:"latency_seconds,omitempty"`
-	// MaxSlowdown is for how much of its time, in percent, the guest may stand still for that.
+	// MaxSlowdown is the percentage of time that the guest may be paused to meet LatencySeconds.
 	MaxSlowdown float64 `json:"max_slowdown,omitempty"`
-	Output      *Output `json:"output,omitempty"` // of a running guest with level ft
-	// DirtyTracking is how the checkpoints of a running guest find its dirty pages: uffd-async,
-	// uffd-sync or hashing. DirtyTrackingReason says why it is hashing.
+	Output      *Output `json:"output,omitempty"` // set for a running guest with level ft
+	// DirtyTracking is the method by which checkpoints find a running guest's dirty pages:
+	// uffd-async, uffd-sync or hashing. DirtyTrackingReason explains why hashing is used.
 	DirtyTracking       string `json:"dirty_tracking,omitempty"`
 	DirtyTrackingReason string `json:"dirty_tracking_reason,omitempty"`
-	// BufferBytes is the memory that the owner's buffer of dirty pages takes.
+	// BufferBytes is the memory used by the owner's dirty page buffer.
 	BufferBytes int64 `json:"buffer_bytes,omitempty"`
-	// Strain says why checkpoints come less often than asked, or throttle the guest.
+	// Strain explains why checkpoints are less frequent than configured, or why they throttle the
+	// guest.
 	Strain string `json:"strain,omitempty"`
 }
 
-// Resumes says whether the other node continues the guest, with its memory.
+// Resumes reports whether a failover resumes the guest from its memory instead of booting it.
 func (p Protection) Resumes() bool { return p.Level == "resume" || p.Level == "ft" }
 
-// Output is how long what a guest sent lately was held, until the peer had it.
+// Output holds recent output buffering delays: how long the guest's output waited for the peer to
+// acknowledge a checkpoint.
 type Output struct {
 	MedianMS float64 `json:"median_ms"`
 	P99MS    float64 `json:"p99_ms"`
 
-	DroppedBytes int64 `json:"dropped_bytes,omitempty"` // that found no room to wait
+	DroppedBytes int64 `json:"dropped_bytes,omitempty"` // output dropped because the buffer was full
 }
 
-// Checkpoint describes the newest one that the peer has committed.
+// Checkpoint describes the newest checkpoint that the peer has committed.
 type Checkpoint struct {
 	Epoch    uint64  `json:"epoch"`
 	Sequence uint64  `json:"sequence"`
@@ -159,58 +163,57 @@ type Checkpoint struct {
 	Bytes    int64   `json:"bytes"`
 }
 
-// Replica describes the peer's copy. State is one of none, connecting,
-// resync, synced, outdated.
+// Replica describes the peer's copy of a guest. State is one of none, connecting, resync, synced
+// and outdated.
 type Replica struct {
 	Node           string  `json:"node"`
 	State          string  `json:"state"`
 	Reason         string  `json:"reason,omitempty"`
 	SyncedSequence uint64  `json:"synced_sequence"`
-	Progress       float64 `json:"progress"` // of a resync, 0 to 1
-	// RemainingSeconds is an estimate of how long the resync still takes. It is left
-	// out if there is none.
+	Progress       float64 `json:"progress"` // resync progress, 0 to 1
+	// RemainingSeconds is the estimated time left for the resync, omitted if unknown.
 	RemainingSeconds float64 `json:"remaining_seconds,omitempty"`
-	Trial            *Trial  `json:"trial,omitempty"` // with protection resume, as the owner says
-	// Standby says whether a standby QEMU is ready on that node. Empty means unknown:
-	// the node may run an older version.
+	Trial            *Trial  `json:"trial,omitempty"` // compatibility check for level resume, as reported by the owner
+	// Standby is the state of the standby QEMU on the replica's node. It is empty if unknown, as
+	// when that node runs an older release.
 	Standby       string        `json:"standby,omitempty"`
-	StandbyReason string        `json:"standby_reason,omitempty"` // why there is none
-	Resync        *Resync       `json:"resync,omitempty"`         // of the disks
+	StandbyReason string        `json:"standby_reason,omitempty"` // why there is no standby
+	Resync        *Resync       `json:"resync,omitempty"`         // disk resync
 	ActivityLog   *ActivityLog  `json:"activity_log,omitempty"`
-	Verifying     *Verification `json:"verifying,omitempty"` // the verification under way
-	// Lacks is what that node lacks to run the guest, such as a bridge: until it has it,
-	// the guest cannot be taken over.
+	Verifying     *Verification `json:"verifying,omitempty"` // verification in progress
+	// Lacks names a prerequisite that is missing on the replica's node, such as a bridge. The guest
+	// cannot fail over while Lacks is set.
 	Lacks string `json:"lacks,omitempty"`
 
-	Fallback *Fallback `json:"fallback,omitempty"` // left out when it is in sync
+	Fallback *Fallback `json:"fallback,omitempty"` // omitted while the replica is in sync
 }
 
-// Kinds of a Resync.
+// Values of Resync.Kind.
 const (
-	ResyncFull    = "full"    // everything is compared
-	ResyncPartial = "partial" // only data that changed while the replica was not reachable
+	ResyncFull    = "full"    // all data is compared
+	ResyncPartial = "partial" // only data that changed while the replica was unreachable
 )
 
-// Resync describes the current or the last resync of the replica's disks. DirtyBytes is
-// how much may differ now; it is also valid while the peer is away.
+// Resync describes the current or last resync of the replica's disks. DirtyBytes is the amount of
+// data that may currently differ; it is also valid while the peer is unreachable.
 type Resync struct {
 	Kind          string `json:"kind,omitempty"`
 	TotalBytes    int64  `json:"total_bytes"`
 	ComparedBytes int64  `json:"compared_bytes"`
 	SentBytes     int64  `json:"sent_bytes"`
 	DirtyBytes    int64  `json:"dirty_bytes"`
-	// HoleBytes is the part of ComparedBytes that is a hole on both nodes, and was not read.
+	// HoleBytes is the part of ComparedBytes that was skipped because it is a hole on both nodes.
 	HoleBytes      int64  `json:"hole_bytes,omitempty"`
-	BytesPerSecond int64  `json:"bytes_per_second,omitempty"` // while it runs
-	Reason         string `json:"reason,omitempty"`           // why whole disks are compared
+	BytesPerSecond int64  `json:"bytes_per_second,omitempty"` // set while the resync runs
+	Reason         string `json:"reason,omitempty"`           // why a full resync is needed
 }
 
-// ActivityLog bounds the resync after a crash of the owner: at most HotBytes are compared, and
-// what was written recently.
+// ActivityLog describes the log that limits the resync after the owner crashes. Such a resync
+// compares at most HotBytes, plus recently written data.
 type ActivityLog struct {
 	HotBytes   int64  `json:"hot_bytes"`
 	LimitBytes int64  `json:"limit_bytes"`
-	Reason     string `json:"reason,omitempty"` // why there is no log at present
+	Reason     string `json:"reason,omitempty"` // why the log is currently inactive
 }
 
 // Values of Replica.Standby.
@@ -220,10 +223,10 @@ const (
 	StandbyOff      = "off"
 )
 
-// Lease is the permission to run.
+// Lease describes a node's time-limited permission to run a guest.
 type Lease struct {
 	Required         bool    `json:"required"`
-	RemainingSeconds float64 `json:"remaining_seconds"` // below zero: expired
+	RemainingSeconds float64 `json:"remaining_seconds"` // negative if the lease has expired
 }
 
 // Node describes this node.
@@ -240,14 +243,14 @@ type Node struct {
 	Maintenance bool    `json:"maintenance"`
 	Guests      int     `json:"guests"`
 	Alarms      []Alarm `json:"alarms"`
-	Watchdog    string  `json:"watchdog,omitempty"` // the device that resets this host
-	// WatchdogLeaseSeconds is the shortest lease with which that device resets the host in time.
+	Watchdog    string  `json:"watchdog,omitempty"` // watchdog device that resets this host
+	// WatchdogLeaseSeconds is the shortest lease for which the watchdog resets the host in time.
 	WatchdogLeaseSeconds float64 `json:"watchdog_lease_seconds,omitempty"`
 
-	Notify []NotifyTarget `json:"notify,omitempty"` // who hears of events and alarms
+	Notify []NotifyTarget `json:"notify,omitempty"` // notification targets for events and alarms
 }
 
-// Alarm is a problem that lasts until somebody or something solves it.
+// Alarm is a problem that stays active until its cause is resolved.
 type Alarm struct {
 	Kind  string `json:"kind"`
 	VM    string `json:"vm,omitempty"`
@@ -255,7 +258,7 @@ type Alarm struct {
 	Since Time   `json:"since"`
 }
 
-// Cluster describes the cluster this node is in.
+// Cluster describes the cluster that this node belongs to.
 type Cluster struct {
 	Name    string   `json:"name"`
 	ID      string   `json:"id"`
@@ -268,24 +271,24 @@ type Cluster struct {
 	FenceDelaySeconds float64 `json:"fence_delay_seconds,omitempty"`
 
 	LeaseSeconds float64 `json:"lease_seconds"`
-	// TakeoverSeconds is how long a node must be silent before its guests are taken
-	// over. While the lease changes it is that of the longer one.
+	// TakeoverSeconds is how long a node must be unreachable before its guests fail over. While the
+	// lease duration is being changed, the value is based on the longer duration.
 	TakeoverSeconds float64 `json:"takeover_seconds"`
 }
 
-// LeaseChange is a request to change how long a lease lasts.
+// LeaseChange is a request to change the lease duration.
 type LeaseChange struct {
 	Seconds float64 `json:"lease_seconds"`
 }
 
-// ModeChange is a request to change the third vote.
+// ModeChange is a request to change the cluster's tiebreaker.
 type ModeChange struct {
 	Mode         string  `json:"mode"`
 	Bias         string  `json:"bias,omitempty"`
 	DelaySeconds float64 `json:"fence_delay_seconds,omitempty"`
 }
 
-// FenceCheck is what the fencing device of a node reports about the other node.
+// FenceCheck is the peer's power state, as reported by a node's fencing device.
 type FenceCheck struct {
 	Node  string `json:"node"`
 	Agent string `json:"agent"`
@@ -299,9 +302,9 @@ type Member struct {
 	Addr      string   `json:"addr"`
 	Reachable bool     `json:"reachable"`
 	SeenAgo   *float64 `json:"seen_seconds_ago"`
-	// CPUs and MemoryBytes are what the node has for guests; 0 means unknown. Needed...
-	// is what it would need if the other node failed. Fits says whether it has enough;
-	// null means unknown.
+	// CPUs and MemoryBytes are the node's capacity for guests; 0 means unknown. NeededCPUs and
+	// NeededBytes are what the node would need if its peer failed. Fits reports whether the
+	// capacity is sufficient; null means unknown.
 	CPUs        int   `json:"cpus"`
 	MemoryBytes int64 `json:"memory_bytes"`
 	NeededCPUs  int   `json:"needed_cpus"`
@@ -312,20 +315,20 @@ type Member struct {
 	FileBytes       int64 `json:"file_bytes"`
 	NeededFileBytes int64 `json:"needed_file_bytes"`
 
-	State MemberState `json:"state,omitempty"` // of the peer, as the peer last announced it
+	State MemberState `json:"state,omitempty"` // the peer's last announced state
 }
 
-// MemberState is what a node announced.
+// MemberState is the service state that a node announces.
 type MemberState string
 
-// The states of members.
+// Values of MemberState.
 const (
 	MemberInService   MemberState = ""
 	MemberMaintenance MemberState = "maintenance"
-	MemberDown        MemberState = "down" // it was shut down on purpose
+	MemberDown        MemberState = "down" // the node was shut down deliberately
 )
 
-// Witness is the third voter.
+// Witness describes the cluster's witness, which acts as the tiebreaker.
 type Witness struct {
 	Name      string   `json:"name"`
 	Addr      string   `json:"addr"`
@@ -333,13 +336,13 @@ type Witness struct {
 	SeenAgo   *float64 `json:"seen_seconds_ago"`
 }
 
-// Token admits one node, or enrols one cluster with a witness.
+// Token admits one node to a cluster, or enrolls one cluster with a witness.
 type Token struct {
 	Token   string `json:"token"`
 	Expires Time   `json:"expires"`
 }
 
-// Event is one line of the event log.
+// Event is one entry of the event log.
 type Event struct {
 	Sequence uint64            `json:"sequence"`
 	Time     Time              `json:"time"`
@@ -351,16 +354,17 @@ type Event struct {
 	Detail   map[string]string `json:"detail,omitempty"`
 }
 
-// Why explains a guest's place: the standing verdict and how it came about.
+// Why explains a guest's placement: the current verdict and the events that led to it.
 type Why struct {
 	VM      string `json:"vm"`
 	Verdict string `json:"verdict"`
 	Reason  string `json:"reason"`
-	// Recovery is what the node that owns it does about its start, or its way home.
+	// Recovery is the owner's progress in starting the guest or failing it back.
 	Recovery  *Recovery `json:"recovery,omitempty"`
-	Isolation string    `json:"isolation,omitempty"` // what happens to it when its lease ends
-	Fallback  *Fallback `json:"fallback,omitempty"`  // what it would begin from if the peer were promoted by hand
-	// Promote is how a user can have it run on this node; left out unless only a user can decide that.
+	Isolation string    `json:"isolation,omitempty"` // what happens to the guest when its lease expires
+	Fallback  *Fallback `json:"fallback,omitempty"`  // state that a manual promotion of the peer would start from
+	// Promote describes the manual failover to this node. It is set only if an operator must make
+	// that decision.
 	Promote *Promotion `json:"promote,omitempty"`
 	History []Event    `json:"history"`
 }
@@ -374,7 +378,7 @@ type HAStatus struct {
 	Guests  []HAGuest `json:"guests"`
 }
 
-// HAGuest is a guest as the lease core sees it.
+// HAGuest is a guest's state in the lease protocol.
 type HAGuest struct {
 	VM          string   `json:"vm"`
 	Owner       string   `json:"owner"`
@@ -385,10 +389,11 @@ type HAGuest struct {
 	Lease       *Lease   `json:"lease"`
 	Verdict     string   `json:"verdict"`
 	Reason      string   `json:"reason"`
-	LastRenewal *float64 `json:"last_renewal_seconds_ago"` // as this node granted it; null: never
+	LastRenewal *float64 `json:"last_renewal_seconds_ago"` // since this node last granted a renewal; null if it never has
 }
 
-// Status is one screen; Protected answers "am I protected?".
+// Status is the summary that `vmctl status` prints. Protected is the overall verdict, and Summary
+// explains it.
 type Status struct {
 	Protected bool     `json:"protected"`
 	Summary   string   `json:"summary"`

@@ -1,11 +1,11 @@
 package api
 
-// NotifyTarget is one target of notifications, with its delivery statistics.
+// NotifyTarget is a notification target with its delivery statistics.
 type NotifyTarget struct {
 	Target    string `json:"target"`
-	Delivered int    `json:"delivered"` // since the agent was started
+	Delivered int    `json:"delivered"` // since the agent started
 	Waiting   int    `json:"waiting"`
-	Lost      int    `json:"lost"` // refused, or pushed out of a full queue
+	Lost      int    `json:"lost"` // rejected, or dropped from a full queue
 	Failing   *Time  `json:"failing_since,omitempty"`
 	Error     string `json:"error,omitempty"`
 }
@@ -18,78 +18,77 @@ type NotifyTest struct {
 	Error  string  `json:"error,omitempty"`
 }
 
-// States of guests that were moved to the peer and do not run there.
+// States of guests that were migrated to the peer but are not running there.
 const (
 	MovedStarting = "starting"
-	MovedStopped  = "stopped" // nobody wants them to run
+	MovedStopped  = "stopped" // the desired state is stopped
 )
 
-// Shutdown says what happened to the guests of a node that was shut down.
+// Shutdown reports what happened to a node's guests when the node was shut down.
 type Shutdown struct {
 	Node    string   `json:"node"`
 	Moved   []string `json:"moved"`
-	Stopped []Stay   `json:"stopped"` // how, and why they were not moved
-	Stay    []Stay   `json:"stay"`    // they could not be stopped
+	Stopped []Stay   `json:"stopped"` // how each was stopped, and why it was not migrated
+	Stay    []Stay   `json:"stay"`    // guests that could not be stopped
 
-	MovedStates map[string]string `json:"moved_states,omitempty"` // of the moved guests that do not run on the peer
+	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on the peer
 }
 
-// Maintenance says what happened to the guests of a node when its maintenance was
-// switched on or off.
+// Maintenance reports what happened to a node's guests when maintenance mode was turned on or off.
 type Maintenance struct {
 	Node  string   `json:"node"`
 	On    bool     `json:"on"`
 	Moved []string `json:"moved"`
 	Stay  []Stay   `json:"stay"`
 
-	Stopped []Stay `json:"stopped,omitempty"` // guests that do not run, and were not moved
+	Stopped []Stay `json:"stopped,omitempty"` // stopped guests that were not migrated
 
-	MovedStates map[string]string `json:"moved_states,omitempty"` // of the moved guests that do not run on the peer
+	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on the peer
 }
 
-// Emptying is how far a node is that is emptied of its guests, for maintenance or to be
-// shut down; the zero Emptying: it is not.
+// Emptying is the progress of draining a node for maintenance or shutdown. The zero value means
+// that no drain is in progress.
 type Emptying struct {
-	Guests int         `json:"guests"` // that there were
-	Done   int         `json:"done"`   // of them that were moved, or stay
-	Moving []Migration `json:"moving"` // those under way
+	Guests int         `json:"guests"` // total number of guests to drain
+	Done   int         `json:"done"`   // guests that were migrated or will stay
+	Moving []Migration `json:"moving"` // migrations in progress
 }
 
-// Stay is a guest that could not be moved, and why.
+// Stay names a guest that could not be migrated, and the reason.
 type Stay struct {
 	VM     string `json:"vm"`
 	Reason string `json:"reason"`
 }
 
-// Unregistered is a directory with the files of a guest that this node does not know.
+// Unregistered is a directory with the files of a guest for which this node has no record.
 type Unregistered struct {
 	UUID    string `json:"uuid"`
-	Name    string `json:"name"` // empty: it does not say
+	Name    string `json:"name"` // empty if the files record no name
 	Path    string `json:"path"`
-	Problem string `json:"problem,omitempty"` // why no guest can be made of it as it is
-	Left    bool   `json:"left,omitempty"`    // this node left the guest to another one on purpose
+	Problem string `json:"problem,omitempty"` // why the guest cannot be registered as it is
+	Left    bool   `json:"left,omitempty"`    // this node deliberately left the guest to another node
 }
 
-// Registration says how a guest is taken back.
+// Registration holds the parameters for registering an unregistered guest.
 type Registration struct {
-	Name           string `json:"name,omitempty"` // a new one
+	Name           string `json:"name,omitempty"` // new name for the guest
 	ConfirmPeerOff bool   `json:"confirm_peer_off,omitempty"`
 }
 
-// Kept are old disks of a guest, as a former owner wrote them last before the other
-// node took the guest over. They may contain writes that the new owner never received.
+// Kept describes diverged disks: a guest's disks as a former owner last wrote them before a
+// failover. They may contain writes that the new owner never received.
 type Kept struct {
 	Node  string `json:"node"`
 	Epoch uint64 `json:"epoch"`
-	Path  string `json:"path"` // on that node
+	Path  string `json:"path"` // path on Node
 	Bytes int64  `json:"bytes"`
 	Since Time   `json:"since"`
-	// ReplicaComplete: the node that took over had every acknowledged write.
+	// ReplicaComplete is set if the new owner had every acknowledged write at the failover.
 	ReplicaComplete bool `json:"replica_complete"`
-	// Blocks is set if disks are kept as the blocks in which they differ from the replica. An
-	// export turns them into images.
+	// Blocks is set if only the blocks that differ from the replica are retained. An export
+	// rebuilds images from them.
 	Blocks bool `json:"blocks,omitempty"`
-	// Inexact is set if the blocks no longer follow the replica: an export has the current
-	// content of the blocks that were written since.
+	// Inexact is set if the retained blocks no longer track changes to the replica. An export then
+	// has the current content of the blocks written since.
 	Inexact bool `json:"inexact,omitempty"`
 }

@@ -50,11 +50,12 @@ func TestGoldenJSON(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		golden.Compare(t, file, string(got)+"\n") // fields are added, never renamed
+		golden.Compare(t, file, string(got)+"\n") // fields may be added, never renamed
 	}
 }
 
-// The names that scripts rely on, whatever the golden file says.
+// TestPromisedFields checks the JSON field names that scripts rely on, independently of the golden
+// files.
 func TestPromisedFields(t *testing.T) {
 	data, err := json.Marshal(exampleVM())
 	if err != nil {

@@ -5,8 +5,8 @@ import (
 	"net/http"
 )
 
-// NodeUsage is what a node and the guests that run on it have taken, as counters that only
-// rise until host or guest start anew. What is not known is left out.
+// NodeUsage holds the resource counters of a node and its running guests. The counters only
+// increase until the host or guest restarts. Unknown values are omitted.
 type NodeUsage struct {
 	Node   string       `json:"node"`
 	Time   Time         `json:"time"`
@@ -14,40 +14,40 @@ type NodeUsage struct {
 	Guests []GuestUsage `json:"guests"`
 }
 
-// HostUsage is what a host has done and what it has left.
+// HostUsage holds a host's resource counters and free capacity.
 type HostUsage struct {
 	CPUs           int         `json:"cpus"`
-	BusySeconds    float64     `json:"busy_seconds"`    // of all processors, guests too
-	WaitingSeconds float64     `json:"waiting_seconds"` // for disks, with nothing else to do
-	StolenSeconds  float64     `json:"stolen_seconds"`  // by whoever runs this host as a guest
+	BusySeconds    float64     `json:"busy_seconds"`    // summed over all CPUs, including guest time
+	WaitingSeconds float64     `json:"waiting_seconds"` // I/O wait time
+	StolenSeconds  float64     `json:"stolen_seconds"`  // steal time, if this host is itself a virtual machine
 	MemoryBytes    int64       `json:"memory_bytes"`
 	AvailableBytes int64       `json:"available_bytes"`
-	MemoryPressure *float64    `json:"memory_pressure,omitempty"` // part of the last 10 s that something waited for memory
-	Celsius        *float64    `json:"celsius,omitempty"`         // of the hottest sensor
-	SpaceBytes     int64       `json:"space_bytes,omitempty"`     // where the disks of guests are
+	MemoryPressure *float64    `json:"memory_pressure,omitempty"` // fraction of the last 10 s in which a task stalled on memory
+	Celsius        *float64    `json:"celsius,omitempty"`         // temperature of the hottest sensor
+	SpaceBytes     int64       `json:"space_bytes,omitempty"`     // size of the file system with the guests' disks
 	SpaceFreeBytes int64       `json:"space_free_bytes"`
 	Cards          []CardUsage `json:"cards"`
 }
 
-// GuestUsage is what a guest has taken since it was started on this node.
+// GuestUsage holds a guest's resource counters since it started on this node.
 type GuestUsage struct {
 	VM            string      `json:"vm"`
 	UUID          string      `json:"uuid"`
-	CPUSeconds    float64     `json:"cpu_seconds"` // of its QEMU, with all that it does for it
+	CPUSeconds    float64     `json:"cpu_seconds"` // CPU time of the whole QEMU process
 	ResidentBytes int64       `json:"resident_bytes"`
-	DiskBytes     int64       `json:"disk_bytes"` // that its disks take on the host
+	DiskBytes     int64       `json:"disk_bytes"` // space that the guest's disks use on the host
 	CPUs          int         `json:"cpus"`
-	Busy          bool        `json:"busy,omitempty"` // a command works on it, as for a snapshot
+	Busy          bool        `json:"busy,omitempty"` // an operation such as a snapshot is in progress
 	Disks         []DiskUsage `json:"disks"`
 	Cards         []CardUsage `json:"cards"`
-	// MemoryUsed is the part of its memory that the guest cannot have any more, as the agent
-	// inside says.
+	// MemoryUsed is the fraction of guest memory that is not available, as reported by the guest
+	// agent.
 	MemoryUsed *float64 `json:"memory_used,omitempty"`
-	// CheckpointAge is how old the newest checkpoint on the other node is.
+	// CheckpointAge is the age of the newest checkpoint on the peer, in seconds.
 	CheckpointAge *float64 `json:"checkpoint_age_seconds,omitempty"`
 }
 
-// DiskUsage is what a guest has done with a disk.
+// DiskUsage holds the I/O counters of a guest's disk.
 type DiskUsage struct {
 	Name         string  `json:"name"`
 	ReadBytes    int64   `json:"read_bytes"`
@@ -55,15 +55,15 @@ type DiskUsage struct {
 	Reads        int64   `json:"reads"`
 	Writes       int64   `json:"writes"`
 	Flushes      int64   `json:"flushes"`
-	ReadSeconds  float64 `json:"read_seconds"` // that they took, all together
+	ReadSeconds  float64 `json:"read_seconds"` // total time spent on all reads
 	WriteSeconds float64 `json:"write_seconds"`
 	FlushSeconds float64 `json:"flush_seconds"`
 	Failed       int64   `json:"failed"`
 }
 
-// CardUsage is what went through a network card.
+// CardUsage holds the traffic counters of a NIC.
 type CardUsage struct {
-	Name            string `json:"name"` // the host's, or the MAC address of a guest's
+	Name            string `json:"name"` // interface name on a host, MAC address for a guest
 	ReceivedBytes   int64  `json:"received_bytes"`
 	SentBytes       int64  `json:"sent_bytes"`
 	ReceivedPackets int64  `json:"received_packets"`
@@ -72,10 +72,10 @@ type CardUsage struct {
 	Dropped         int64  `json:"dropped"`
 }
 
-// Measurer says what this node and its guests have taken.
+// Measurer returns the resource counters of nodes and their guests.
 type Measurer interface {
 	Usage(ctx context.Context) (NodeUsage, error)
-	// PeerUsage is what the other node says of itself.
+	// PeerUsage returns the counters that the peer reports.
 	PeerUsage(ctx context.Context) (NodeUsage, error)
 }
 
@@ -88,12 +88,12 @@ func (b *Backend) usageRoutes(mux *routes) {
 	}))
 }
 
-// Usage is what the agent's node and its guests have taken.
+// Usage returns the resource counters of the agent's node and its guests.
 func (c *Client) Usage(ctx context.Context) (out NodeUsage, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/usage", nil, &out)
 }
 
-// PeerUsage is that of the other node.
+// PeerUsage returns the resource counters of the peer and its guests.
 func (c *Client) PeerUsage(ctx context.Context) (out NodeUsage, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/usage?peer=true", nil, &out)
 }

@@ -5,27 +5,28 @@ import (
 	"net/http"
 )
 
-// Verification is how far a comparison of owner and replica is, or how it ended.
-// State is one of comparing, repairing, equal, repaired.
+// Verification is the progress or result of comparing a guest's replica with the owner's copy.
+// State is one of comparing, repairing, equal and repaired.
 type Verification struct {
 	VM             string `json:"vm"`
 	State          string `json:"state"`
-	Time           Time   `json:"time"` // of its beginning, or of the last progress
+	Time           Time   `json:"time"` // time of the start or of the last progress
 	ComparedBytes  int64  `json:"compared_bytes"`
 	TotalBytes     int64  `json:"total_bytes"`
-	DifferedBytes  int64  `json:"differed_bytes"`  // proved before the repair began
-	RepairedBytes  int64  `json:"repaired_bytes"`  // sent by the repair, which compares everything
-	UnsettledBytes int64  `json:"unsettled_bytes"` // not compared, because the guest kept writing there
-	// HoleBytes is the part of ComparedBytes that is a hole on both nodes, and was not read.
+	DifferedBytes  int64  `json:"differed_bytes"`  // confirmed differences found before the repair began
+	RepairedBytes  int64  `json:"repaired_bytes"`  // sent by the repair, which compares all data
+	UnsettledBytes int64  `json:"unsettled_bytes"` // skipped because the guest kept writing there
+	// HoleBytes is the part of ComparedBytes that was skipped because it is a hole on both nodes.
 	HoleBytes        int64   `json:"hole_bytes,omitempty"`
-	BytesPerSecond   int64   `json:"bytes_per_second,omitempty"`  // while disks are compared
-	RemainingSeconds float64 `json:"remaining_seconds,omitempty"` // an estimate for the disks
-	// The memory of a guest with checkpoints is compared after its disks, if the peer's version can.
+	BytesPerSecond   int64   `json:"bytes_per_second,omitempty"`  // set while disks are compared
+	RemainingSeconds float64 `json:"remaining_seconds,omitempty"` // estimated time left for the disks
+	// For a guest with checkpoints, memory is compared after the disks if the peer's release
+	// supports that.
 	MemoryComparedBytes int64 `json:"memory_compared_bytes,omitempty"`
-	MemoryDifferedBytes int64 `json:"memory_differed_bytes,omitempty"` // and were sent again
+	MemoryDifferedBytes int64 `json:"memory_differed_bytes,omitempty"` // memory that differed and was sent again
 }
 
-// The states of a Verification.
+// Values of Verification.State.
 const (
 	VerifyComparing = "comparing"
 	VerifyRepairing = "repairing"
@@ -33,10 +34,10 @@ const (
 	VerifyRepaired  = "repaired"
 )
 
-// Over says that it has ended.
+// Over reports whether the verification has finished.
 func (v Verification) Over() bool { return v.State == VerifyEqual || v.State == VerifyRepaired }
 
-// Progress returns the part of the disks' data that was compared, from 0 to 1.
+// Progress returns the fraction of the disks' data that was compared, from 0 to 1.
 func (v Verification) Progress() float64 {
 	if v.TotalBytes <= v.HoleBytes {
 		return 1
@@ -44,8 +45,8 @@ func (v Verification) Progress() float64 {
 	return float64(v.ComparedBytes-v.HoleBytes) / float64(v.TotalBytes-v.HoleBytes)
 }
 
-// Verifier compares replicas with their owners. tell hears the progress and may
-// be called often.
+// Verifier compares a guest's replica with the owner's copy. tell is a progress callback and may be
+// called frequently.
 type Verifier interface {
 	Verify(ctx context.Context, name string, tell func(Verification)) (Verification, error)
 }
@@ -56,8 +57,8 @@ func (b *Backend) verify(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// Verify compares a guest's replica with its disks and has it repaired. each is
-// called with the progress, and last with the outcome.
+// Verify compares a guest's replica with the owner's disks and repairs any differences. It calls
+// onProgress with each progress update, and finally with the result.
 func (c *Client) Verify(ctx context.Context, name string, each func(Verification) error) (Verification, error) {
 	last, err := carryOut(ctx, c, name, "verify", nil, each)
 	if err == nil && !last.Over() {

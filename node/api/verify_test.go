@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// verifier says how far it is, and ends.
+// fakeVerifier reports a scripted series of updates. It then returns err, or the last update as the
+// result.
 type verifier struct {
 	says []Verification
 	err  error
@@ -65,7 +66,7 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-// The request goes to the guest's owner.
+// TestVerifyIsForwardedToOwner checks that a verification is routed to the guest's owner.
 func TestVerifyAtTheOwner(t *testing.T) {
 	f := &fake{verifier: &verifier{}, route: func(string) (http.RoundTripper, error) { return nil, Errorf(Unreachable, "owner away") }}
 	_, err := clientOf(t, serve(t, f)).Verify(t.Context(), "web", func(Verification) error { return errors.New("told") })

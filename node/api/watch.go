@@ -6,16 +6,17 @@ import (
 	"time"
 )
 
-// A call may take any time, for example to copy a large image. While it waits, the
-// client sends the agent a ping every pingEvery, and waits as long for the answer.
-// After pingsMissed pings in a row without an answer, the call fails.
+// Calls have no timeout, because operations such as copying a large image can take arbitrarily
+// long. Instead, a waiting client pings the agent every defaultPingInterval, and allows the same
+// time for the response. The call fails after maxMissedPings consecutive pings go unanswered.
 const (
 	pingEvery   = 10 * time.Second
 	pingsMissed = 2
 )
 
-// watched returns a context that ends when the agent hangs or is stopped, so that it
-// accepts connections but does not answer. stop waits for the watcher to end.
+// withLivenessCheck returns a context that is canceled if the agent accepts connections but does
+// not respond, as when it hangs or is suspended. stop cancels the context and waits for the ping
+// goroutine to exit.
 func (c *Client) watched(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
@@ -41,7 +42,7 @@ func (c *Client) watched(ctx context.Context) (_ context.Context, stop func()) {
 	return ctx, func() { cancel(nil); <-done }
 }
 
-// answers says whether the agent answers anything at all.
+// isResponsive reports whether the agent returns any HTTP response to a ping.
 func (c *Client) answers(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.ping)
 	defer cancel()

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// An agent that is stopped takes connections and answers none; one that works
-// for long answers others meanwhile.
+// TestStuckAgent checks that a call fails if the agent accepts connections but never responds, and
+// succeeds if the agent is slow but answers pings.
 func TestStuckAgent(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", socket)

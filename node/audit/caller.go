@@ -16,13 +16,13 @@ import (
 	"vmctl/node/api"
 )
 
-// origin is a caller, and how the call reached this agent.
+// origin identifies a caller and the route by which the call reached this agent.
 type origin struct {
 	api.Caller
-	peer string // the node that forwarded the call; empty: none did
+	peer string // node that forwarded the call; empty for a direct call
 }
 
-// String is the subject of an event.
+// String describes the caller, for use as the subject of an event message.
 func (o origin) String() string {
 	var also []string
 	if o.SudoUser != "" {
@@ -32,7 +32,7 @@ func (o origin) String() string {
 		also = append(also, "logged in as "+o.Login)
 	}
 	switch {
-	case o.User == "" && o.peer != "": // an older agent does not name its users
+	case o.User == "" && o.peer != "": // older agents do not send the user
 		return "node " + o.peer + " or one of its users"
 	case o.User == "":
 		return "the agent"
@@ -42,7 +42,7 @@ func (o origin) String() string {
 	return o.User
 }
 
-// from says where the caller is.
+// location returns a phrase, with a leading space, that says where the call came from.
 func (o origin) from() string {
 	switch {
 	case o.User == "":
@@ -57,7 +57,8 @@ func (o origin) from() string {
 	return " on this host"
 }
 
-// source is what rate limits count by. A client chooses its port and its sudo user.
+// rateLimitKey returns the key by which the caller is rate-limited. The key excludes the port and
+// the sudo user, because a client can choose both freely.
 func (o origin) source() string {
 	host, _, _ := net.SplitHostPort(o.Address)
 	return strings.TrimSpace(o.User + " " + host + " " + o.peer)
@@ -79,7 +80,8 @@ func claimed(r *http.Request) api.Caller {
 
 type credentialsKey struct{}
 
-// ConnContext is for the http.Server of the agent's socket. It asks the kernel who has connected.
+// ConnContext is the http.Server.ConnContext hook for the agent's socket. It stores the client's
+// SO_PEERCRED credentials in the context.
 func ConnContext(ctx context.Context, conn net.Conn) context.Context {
 	socket, ok := conn.(syscall.Conn)
 	if !ok {
@@ -95,8 +97,8 @@ func ConnContext(ctx context.Context, conn net.Conn) context.Context {
 	return ctx
 }
 
-// localCaller identifies a client of the agent's socket. The console is such a client, in the
-// agent's own process, and has authenticated the user that it names.
+// localCaller identifies a client of the agent's socket. A caller named by the agent's own process
+// is trusted, because that client is the web console, which has authenticated the user.
 func localCaller(r *http.Request) api.Caller {
 	claim := claimed(r)
 	cred, ok := r.Context().Value(credentialsKey{}).(*unix.Ucred)
@@ -108,7 +110,7 @@ func localCaller(r *http.Request) api.Caller {
 	}
 	c := api.Caller{User: userName(cred.Uid), SudoUser: claim.SudoUser}
 	const unset = 1<<32 - 1
-	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/loginuid", cred.Pid)) // not every kernel has it
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/loginuid", cred.Pid)) // not every kernel provides loginuid
 	if uid, err := strconv.ParseUint(string(text), 10, 32); err == nil && uid != unset && uint32(uid) != cred.Uid {
 		c.Login = userName(uint32(uid))
 	}

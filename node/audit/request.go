@@ -18,7 +18,8 @@ import (
 	"vmctl/vm/redact"
 )
 
-// Limits on what a client can put into an event, in characters, and on the YAML that is parsed for it.
+// Limits on the client-supplied text in an event, in characters, and on the YAML that is parsed to
+// produce the event.
 const (
 	mostName    = 64
 	mostValue   = 200
@@ -28,11 +29,11 @@ const (
 	mostFields  = 256
 )
 
-// clean makes a client's text one line of at most limit characters, without secrets or
-// control characters.
+// sanitize converts client-supplied text to a single line without secrets or control characters,
+// truncated to limit characters.
 func clean(s string, limit int) string {
 	const mostSearched = 8 << 10
-	if len(s) > mostSearched { // a cut could leave half a secret, which redact would not recognise
+	if len(s) > mostSearched { // truncating could split a secret, which redact would then miss
 		return fmt.Sprintf("(%d bytes)", len(s))
 	}
 	s = strings.Map(func(r rune) rune {
@@ -50,18 +51,18 @@ func clean(s string, limit int) string {
 	return s
 }
 
-// field is a value of a request, such as disks.0.size.
+// field is one scalar value of a request, with a path such as disks.0.size.
 type field struct {
 	path, value string
 	secret      bool
 }
 
-// arguments are the query parameters and the body of a request.
+// arguments holds the flattened query parameters and body of a request.
 type arguments struct {
-	known  map[string]bool // the names that the call has; a mistyped one may hold a secret
+	known  map[string]bool // field names that the call defines; a mistyped field may hold a secret
 	fields []field
 	forced bool
-	more   bool // the request has more than fields shows
+	more   bool // fields omits part of the request
 }
 
 func parseArguments(known map[string]bool, query url.Values, body []byte) *arguments {
@@ -71,12 +72,12 @@ func parseArguments(known map[string]bool, query url.Values, body []byte) *argum
 			a.fields = append(a.fields, field{name, query.Get(name), redact.IsSecret(name)})
 		}
 	}
-	// Decoded as the handlers decode it, so that no spelling or padding hides it.
+	// Decode the overrides as the handlers do, so that no spelling or padding can hide them.
 	var overrides struct {
 		Force          bool
 		ConfirmPeerOff bool `json:"confirm_peer_off"`
 	}
-	_ = json.Unmarshal(body, &overrides) // a spec may be YAML, and is forced by the query
+	_ = json.Unmarshal(body, &overrides) // a spec may be YAML; its force flag is in the query
 	a.forced = known["force"] && (overrides.Force || query.Get("force") == "true") || known["confirm_peer_off"] && overrides.ConfirmPeerOff
 	a.addBody(body)
 	return a
@@ -88,7 +89,7 @@ func (a *arguments) addBody(body []byte) {
 	if json.Compact(&compact, body) == nil {
 		body = compact.Bytes()
 	}
-	var value any // YAML lacks some of JSON's escapes, so these are normalised
+	var value any // re-encoded because YAML lacks some of JSON's escapes
 	if len(body) <= mostYAML && json.Unmarshal(body, &value) == nil && bytes.Contains(body, []byte(`\`)) {
 		body, _ = json.Marshal(value)
 	}
@@ -102,7 +103,7 @@ func (a *arguments) addBody(body []byte) {
 	}
 }
 
-// add flattens a node. It does not follow aliases, so its work is linear.
+// add flattens a YAML node into fields. It does not follow aliases, so it runs in linear time.
 func (a *arguments) add(path string, node *yaml.Node, secret bool) {
 	below := func(name string) string { return strings.TrimPrefix(path+"."+name, ".") }
 	switch {
@@ -126,7 +127,7 @@ func (a *arguments) add(path string, node *yaml.Node, secret bool) {
 }
 
 func (a *arguments) get(path string) string {
-	for _, f := range slices.Backward(a.fields) { // the last of two counts
+	for _, f := range slices.Backward(a.fields) { // the last duplicate wins
 		if f.path == path {
 			return f.value
 		}
@@ -143,15 +144,15 @@ func (a *arguments) secrets() (values []string) {
 	return values
 }
 
-// describe lists the fields. If before has the values that they replace, it lists those too,
-// and leaves out the fields that stay the same.
+// describe formats the fields for an event. If before is not nil, describe also shows the previous
+// values and omits unchanged fields.
 func (a *arguments) describe(before *arguments) string {
 	var list []string
 	for _, f := range a.fields {
 		empty := f.value == "" || f.value == "0" || f.value == "false" || f.value == "null"
 		switch {
 		case f.path == "force":
-		case before == nil && empty && f.path != "on": // clients send the options that nobody gave
+		case before == nil && empty && f.path != "on": // clients also send options that were not set
 		case f.secret:
 			list = append(list, f.path+"="+redact.Mask)
 		case before == nil || before.get(f.path) == "":
@@ -170,10 +171,10 @@ func (a *arguments) describe(before *arguments) string {
 	return string(described)
 }
 
-// listItem matches the path of something in a list, and captures the path of the list.
+// listItem matches the path of a field inside a list, and captures the path of the list.
 var listItem = regexp.MustCompile(`^(.*?)\.\d+(?:\.|$)`)
 
-// dropped lists what a list loses: a change replaces it whole.
+// removedItems describes the list entries that a change removes. A change replaces a list entirely.
 func (a *arguments) dropped(before *arguments) (list []string) {
 	for _, old := range before.fields {
 		m := listItem.FindStringSubmatch(old.path)
@@ -185,7 +186,8 @@ func (a *arguments) dropped(before *arguments) (list []string) {
 	return list
 }
 
-// quote keeps a value from passing for further fields.
+// quote sanitizes a value and quotes it if necessary, so that it cannot be mistaken for additional
+// fields.
 func quote(value string) string {
 	if strings.Contains(value, "://") {
 		value = redact.URL(value)

@@ -10,16 +10,17 @@ import (
 	"vmctl/node/api"
 )
 
-// mostLine bounds the line of a response that is kept.
+// maxLineBytes limits how much of a response line is retained.
 const mostLine = 64 << 10
 
-// response watches an answer for its outcome. A call that reports progress has sent
-// status 200 before it can fail, and ends with a line that has the error.
+// outcomeWriter wraps a ResponseWriter to capture the outcome of a call. The status code is not
+// enough: a call that streams progress sends status 200 first, and reports a failure in its last
+// line.
 type response struct {
 	http.ResponseWriter
-	accepted func() // called once, when the status says that the call was accepted
+	accepted func() // called once, when the status shows that the call was accepted
 	status   int
-	line     []byte // the last one
+	line     []byte // last line written
 	ended    bool   // line is complete
 }
 
@@ -51,22 +52,23 @@ func (w *response) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-// Hijack is how a console that is forwarded to the peer begins.
+// Hijack implements http.Hijacker. A console that is forwarded to the peer starts with Hijack
+// rather than WriteHeader.
 func (w *response) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	w.begin(http.StatusSwitchingProtocols)
 	return http.NewResponseController(w.ResponseWriter).Hijack()
 }
 
-// Unwrap is for http.ResponseController.
+// Unwrap returns the wrapped writer, for http.ResponseController.
 func (w *response) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// outcome returns the guest that the answer names, and the error of a call that failed.
+// outcome returns the guest that the response names, or the error if the call failed.
 func (w *response) outcome() (guest string, failure *api.Error) {
 	var last struct {
 		VM    string
 		Error *api.Error
 	}
-	_ = json.Unmarshal(w.line, &last) // not every answer is an object
+	_ = json.Unmarshal(w.line, &last) // not every response is a JSON object
 	if last.Error != nil && last.Error.Code != "" {
 		return "", last.Error
 	}

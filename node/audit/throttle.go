@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// rate allows burst events at once, and one more after every interval.
+// rate allows burst events at once, and one more per interval.
 type rate struct {
 	burst int
 	every time.Duration
@@ -18,12 +18,12 @@ type rate struct {
 var (
 	perTopic = rate{20, time.Minute}
 	perClass = rate{200, 30 * time.Second}
-	// perFailing is how many calls of one source may fail before its calls are recorded only
-	// after they were accepted.
+	// failureRate limits how many calls from one source may fail. Beyond the limit, calls from that
+	// source are recorded only once they are accepted.
 	perFailing = rate{20, time.Hour}
 )
 
-// bucket is a token bucket, as the time at which it is full again.
+// bucket is a token bucket, represented by the time at which it will be full again.
 type bucket struct{ full time.Time }
 
 func (b bucket) has(r rate, now time.Time) bool {
@@ -37,26 +37,26 @@ func (b bucket) take(r rate, now time.Time) bucket {
 	return bucket{b.full.Add(r.every)}
 }
 
-// topic is what is limited and counted together.
+// topic is the key by which events are rate-limited and counted.
 type topic struct {
 	kind, source string
-	guest        string // empty unless the guest exists: a client can make up any number of names
-	stranger     bool   // strangers cannot use up the allowance of authenticated callers
+	guest        string // empty unless the guest exists, because a client can invent any number of names
+	stranger     bool   // unauthenticated clients have a separate allowance
 }
 
 const (
 	mostTopics  = 1024
-	mostOmitted = 16 // topics that are counted one by one
+	mostOmitted = 16 // topics whose omitted events are counted separately
 )
 
-// throttle decides which events about refusals are recorded. Its zero value is ready.
+// throttle decides which refusal events are recorded. The zero value is ready to use.
 type throttle struct {
 	topics  map[topic]bucket
-	classes map[bool]bucket // by topic.stranger
+	classes map[bool]bucket // keyed by topic.anonymous
 	omitted map[topic]int
 }
 
-// allow reports whether an event may be recorded, and counts it otherwise.
+// allow reports whether an event may be recorded. If not, allow counts the event as omitted.
 func (t *throttle) allow(about topic, now time.Time) bool {
 	if t.topics == nil {
 		t.topics, t.classes, t.omitted = map[topic]bucket{}, map[bool]bucket{}, map[topic]int{}
@@ -74,14 +74,14 @@ func (t *throttle) allow(about topic, now time.Time) bool {
 	return false
 }
 
-// forget drops the buckets that are full again, once there are many.
+// pruneBuckets deletes the buckets that have refilled, once there are at least maxTopics buckets.
 func forget[K comparable](buckets map[K]bucket, now time.Time) {
 	if len(buckets) >= mostTopics {
 		maps.DeleteFunc(buckets, func(_ K, b bucket) bool { return !b.full.After(now) })
 	}
 }
 
-// summaries returns, by guest, a sentence about the events omitted since the last call.
+// summaries returns one message per guest about the events omitted since the last call.
 func (t *throttle) summaries() map[string]string {
 	lists := map[string][]string{}
 	for _, about := range slices.SortedFunc(maps.Keys(t.omitted), func(a, b topic) int {

@@ -24,7 +24,7 @@ import (
 	"vmctl/vm/redact"
 )
 
-// Kinds of events.
+// Event kinds that the audit trail records.
 const (
 	Requested   = "requested"
 	Refused     = "request-refused"
@@ -33,7 +33,7 @@ const (
 	Omitted     = "events-omitted"
 )
 
-// Journal stores events.
+// Journal is the event log to which a Trail writes.
 type Journal interface {
 	Record(severity, kind, guest, message string, detail ...string)
 	RecordExpendable(severity, kind, guest, message string, detail ...string)
@@ -42,15 +42,15 @@ type Journal interface {
 // Trail is the audit trail of one agent.
 type Trail struct {
 	Journal Journal
-	// Guest finds a guest by name or UUID.
+	// Guest looks up a guest by name or UUID.
 	Guest func(name string) (vm.Spec, bool)
 
 	mu       sync.Mutex
 	throttle throttle
-	failing  map[string]bucket // by source
+	failing  map[string]bucket // keyed by origin.rateLimitKey
 }
 
-// Run reports the number of omitted events once a minute, and when ctx ends.
+// Run records the number of omitted events once a minute, and a final time when ctx is done.
 func (t *Trail) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		task.Pause(ctx, time.Minute)
@@ -63,18 +63,18 @@ func (t *Trail) Run(ctx context.Context) {
 	}
 }
 
-// Local audits the calls on the agent's socket, whose server must use ConnContext.
+// Local returns a handler that audits calls on the agent's socket. The server must use ConnContext.
 func (t *Trail) Local(next http.Handler) http.Handler {
 	return t.handler(next, func(r *http.Request) origin { return origin{Caller: localCaller(r)} })
 }
 
-// Forwarded audits the calls that come from the peer.
+// Forwarded returns a handler that audits calls forwarded by the peer.
 func (t *Trail) Forwarded(peer string, next http.Handler) http.Handler {
 	return t.handler(next, func(r *http.Request) origin { return origin{Caller: claimed(r), peer: peer} })
 }
 
 func (t *Trail) handler(next http.Handler, identify func(*http.Request) origin) http.Handler {
-	changes := sync.OnceValue(func() http.Handler { // most connections of the peer only read
+	changes := sync.OnceValue(func() http.Handler { // built lazily: most peer connections only read
 		mux := http.NewServeMux()
 		mux.Handle("/", next)
 		for _, route := range openapi.Calls() {
@@ -93,11 +93,11 @@ func (t *Trail) handler(next http.Handler, identify func(*http.Request) origin) 
 	})
 }
 
-// call is a request as events describe it.
+// call describes a request for its audit events.
 type call struct {
 	origin
 	method, path string
-	guests       []string // that it concerns, by name
+	guests       []string // names of the affected guests
 	changes      string
 	forced       bool
 }
@@ -117,14 +117,15 @@ func (c call) detail(more ...string) []string {
 	return slices.Concat(c.origin.detail(), []string{"method", c.method, "path", c.path, "changes", c.changes, "forced", strconv.FormatBool(c.forced)}, more)
 }
 
-// mostBody is one byte more than the API takes, so the handler still refuses a longer body.
+// maxBodyBytes is one byte more than the API accepts, so that the handler still rejects an
+// oversized body.
 const mostBody = 1<<20 + 1
 
-// serve records a call before it is carried out, so that the event precedes its effects and
-// a call that hangs is on record too. For a source whose calls keep failing it waits until the
-// call is accepted: otherwise refused calls could fill the log.
+// serve records a call before executing it, so that the event precedes the call's effects and a
+// call that hangs is still on record. If the source's calls keep failing, serve records the call
+// only once it is accepted; otherwise refused calls could fill the log.
 func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route openapi.Call, who origin, next http.Handler) {
-	body, _ := io.ReadAll(io.LimitReader(r.Body, mostBody)) // the handler meets the same error
+	body, _ := io.ReadAll(io.LimitReader(r.Body, mostBody)) // the handler will get the same error
 	r = r.Clone(api.WithCaller(r.Context(), who.Caller))
 	r.Body = struct {
 		io.Reader
@@ -142,7 +143,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route openapi.Call
 	returned := false
 	defer func() {
 		guest, failure := answer.outcome()
-		if !returned { // the proxy panics when the peer's answer breaks off
+		if !returned { // the proxy panics if the peer's response is cut off
 			failure = api.Errorf(api.Unreachable, "the answer broke off; the call may or may not have taken effect")
 		}
 		if failure != nil {
@@ -150,7 +151,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route openapi.Call
 			return
 		}
 		requested()
-		if spec, ok := t.Guest(guest); ok && !slices.Contains(c.guests, spec.Name) { // an import takes the name from its file
+		if spec, ok := t.Guest(guest); ok && !slices.Contains(c.guests, spec.Name) { // an import takes the guest's name from its file
 			t.requested(c, []string{spec.Name})
 		}
 	}()
@@ -171,7 +172,7 @@ func (t *Trail) describe(r *http.Request, who origin, args *arguments) call {
 	}
 	var before *arguments
 	if spec, ok := t.Guest(r.PathValue("vm")); ok && r.Method == http.MethodPatch {
-		old, _ := json.Marshal(spec) // without it the old values are not shown
+		old, _ := json.Marshal(spec) // on error, the old values are not shown
 		before = parseArguments(args.known, nil, old)
 	}
 	c.changes = args.describe(before)
@@ -185,7 +186,8 @@ func (t *Trail) guestName(name string) string {
 	return clean(name, mostName)
 }
 
-// orNode returns the guests, or the empty name under which events of the node are recorded.
+// guestsOrNode returns guests or, if there are none, the empty name under which node events are
+// recorded.
 func orNode(guests []string) []string {
 	if len(guests) == 0 {
 		return []string{""}
@@ -226,7 +228,7 @@ func (t *Trail) failed(c call, code api.Code, reason string) {
 	}
 }
 
-// limited records an expendable event unless there were too many like it.
+// recordLimited records an expendable event, unless the topic has exceeded its rate limit.
 func (t *Trail) limited(about topic, severity, guest, message string, detail ...string) {
 	if _, ok := t.Guest(guest); ok {
 		about.guest = guest
@@ -239,7 +241,8 @@ func (t *Trail) limited(about topic, severity, guest, message string, detail ...
 	}
 }
 
-// network is what rate limits count a stranger by. In IPv6 anybody has a whole /64.
+// networkKey returns the key by which an unauthenticated client is rate-limited: its IPv4 address
+// or its IPv6 /64 prefix, since one client usually controls a whole /64.
 func network(address string) string {
 	from, _ := netip.ParseAddrPort(address)
 	addr := from.Addr().Unmap()
@@ -249,10 +252,11 @@ func network(address string) string {
 	return addr.String()
 }
 
-// guestInPath finds the guest of a call that may be refused before it is routed.
+// guestInPath extracts the guest from the path of a call that may be refused before it is routed.
 var guestInPath = regexp.MustCompile(`^/(?:lines|v1/(?:vms|ha|node/unregistered|backup/(?:backups|replicas)))/([^/]+)`)
 
-// Denied records a call that the console has refused. user is empty if the client is not authenticated.
+// Denied records a call that the web console refused. user is empty if the client is not
+// authenticated.
 func (t *Trail) Denied(r *http.Request, user, reason string) {
 	c := call{origin: origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}}, method: clean(r.Method, mostName), path: clean(r.URL.EscapedPath(), mostValue)}
 	c.forced = r.URL.Query().Get("force") == "true"
@@ -264,16 +268,17 @@ func (t *Trail) Denied(r *http.Request, user, reason string) {
 		fmt.Sprintf("the call of %s from %s was refused: %s; %s", cmp.Or(user, "an unknown client"), r.RemoteAddr, c, reason), c.detail()...)
 }
 
-// LoginFailed records a failed login. user must be empty unless the account exists: people
-// type their password into the field for the name.
+// LoginFailed records a failed login. user must be empty unless the account exists, because people
+// sometimes type their password into the name field.
 func (t *Trail) LoginFailed(r *http.Request, user, reason string) {
 	who := origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}}
 	t.limited(topic{kind: LoginFailed, source: network(r.RemoteAddr), stranger: true}, events.Warning, "",
 		fmt.Sprintf("the login of %s from %s failed: %s", cmp.Or(user, "an unknown user"), r.RemoteAddr, reason), who.detail()...)
 }
 
-// Console records an event of the console's accounts and sessions. Any user can log in, and
-// any stranger can be locked out, as often as they like, so those events are rate-limited.
+// Console records an event about the web console's accounts and sessions. Logins and lockouts are
+// rate-limited, because any user can log in, and any client can trigger a lockout, arbitrarily
+// often.
 func (t *Trail) Console(kind, text string) {
 	switch kind {
 	case "login":

@@ -59,7 +59,7 @@ func answering(status int, body string) http.HandlerFunc {
 	}
 }
 
-// ask makes a call as the peer forwards it.
+// forwardCall makes a call as if the peer had forwarded it.
 func ask(t *Trail, agent http.Handler, call, body string) {
 	method, path, _ := strings.Cut(call, " ")
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
@@ -69,7 +69,8 @@ func ask(t *Trail, agent http.Handler, call, body string) {
 
 var wildcard = regexp.MustCompile(`\{\w+\}`)
 
-// TestEveryRoute walks the route table, which openapi's tests compare with what the agent serves.
+// TestEveryRoute checks that every route in the table is audited without leaking secrets. The tests
+// of package openapi check that the table matches the routes that the agent serves.
 func TestEveryRoute(t *testing.T) {
 	for _, route := range openapi.Calls() {
 		call := wildcard.ReplaceAllString(strings.ReplaceAll(route.Pattern, "{vm}", webID), "x")
@@ -142,7 +143,8 @@ func TestWhatChanged(t *testing.T) {
 	}
 }
 
-// TestLateOutcome: a call that reports progress fails, or names its guest, in its last line.
+// TestLateOutcome checks that the error or guest name in the last line of a progress stream is
+// recorded.
 func TestLateOutcome(t *testing.T) {
 	trail, j := newTrail()
 	ask(trail, answering(200, `{"phase": "copy"}`+"\n"+`{"error": {"code": "failed", "message": "the disk is full"}}`+"\n"), "POST /v1/vms/web/backup", "{}")
@@ -152,7 +154,8 @@ func TestLateOutcome(t *testing.T) {
 	}
 }
 
-// TestClientCannotNameItself: a client of the socket is who the kernel says.
+// TestClientCannotNameItself checks that a socket client is identified by its kernel credentials,
+// not by its header.
 func TestClientCannotNameItself(t *testing.T) {
 	r := httptest.NewRequest(http.MethodPost, "/v1/vms/web/kill", nil)
 	api.SetCaller(api.WithCaller(t.Context(), api.Caller{User: "bob", Address: "10.0.0.9:1", SudoUser: "anna"}), r.Header)
@@ -162,7 +165,8 @@ func TestClientCannotNameItself(t *testing.T) {
 	}
 }
 
-// TestFlood: refusals are limited and counted, and hide neither a change nor another user's refusal.
+// TestFlood checks that refusals are rate-limited and counted, and that a flood hides neither a
+// change nor another user's refusal.
 func TestFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		trail, j := newTrail()
@@ -203,7 +207,7 @@ func TestFlood(t *testing.T) {
 	})
 }
 
-// FuzzArguments: whatever a client sends, its event is one short line of text.
+// FuzzArguments checks that any request body is described in one short line of text.
 func FuzzArguments(f *testing.F) {
 	for _, seed := range []string{"", "a: &a [*a]", `{"name": "\u001b"}`, "name: |\n a\n b", "disks: [[[{size: 1}]]]", "\xff\xfe"} {
 		f.Add(seed)

@@ -14,20 +14,20 @@ import (
 	"vmctl/vm/redact"
 )
 
-// Alarms holds the conditions that last; each is recorded when it begins and
-// when it ends, and told to the targets of notifications both times. They are
-// stored: an alarm that ends while no agent runs has an end all the same.
+// Alarms tracks the active alarms. Raising and clearing an alarm each record an event and notify
+// the targets. Active alarms are persistent, so an alarm whose cause disappears while no agent runs
+// is still cleared with an event.
 type Alarms struct {
 	journal *Journal
 
 	mu      sync.Mutex
-	raised  map[[2]string]api.Alarm // by kind and guest
-	carried map[[2]string]bool      // raised by an earlier agent and not by this one yet
+	raised  map[[2]string]api.Alarm // keyed by kind and guest
+	carried map[[2]string]bool      // raised by a previous agent and not yet confirmed by this one
 }
 
 var alarmTable = store.NewTable[alarmRecord]("alarms")
 
-// alarmRecord is a raised alarm in the store.
+// alarmRecord is the stored form of an active alarm.
 type alarmRecord struct {
 	Kind  string    `msgpack:"kind"`
 	Guest string    `msgpack:"guest"`
@@ -41,7 +41,7 @@ func NewAlarms(j *Journal) *Alarms {
 	return &Alarms{journal: j, raised: map[[2]string]api.Alarm{}, carried: map[[2]string]bool{}}
 }
 
-// Load takes over the alarms that an earlier agent left raised.
+// Load restores the alarms that a previous agent left active.
 func (a *Alarms) Load() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -59,16 +59,17 @@ func (a *Alarms) Load() error {
 	})
 }
 
-// carryFor is how long an alarm of an earlier agent stands unless this one
-// raises it again: longer than it takes to find that a voter is silent.
+// inheritedAlarmTimeout is how long an alarm of a previous agent stays active unless this agent
+// raises it again. It exceeds the time needed to detect an unreachable peer or witness.
 const carryFor = 30 * time.Second
 
-// lookEvery is how often the lease core is asked whether such an alarm is over.
+// inheritedPollInterval is how often the lease state is polled to see whether an inherited alarm is
+// resolved.
 const lookEvery = 250 * time.Millisecond
 
-// Expire ends the alarms of an earlier agent that this one did not raise again: whatever
-// they were about ended meanwhile. That is known as soon as the lease core says the
-// opposite, and of the others after a while. name gives a guest's name.
+// ExpireInherited clears the alarms of a previous agent that this agent does not raise again, since
+// their cause has disappeared. An alarm is cleared as soon as the lease state contradicts it, and
+// otherwise after inheritedAlarmTimeout. name returns the name of a guest.
 func (a *Alarms) Expire(ctx context.Context, core func(context.Context) (ha.Status, error), name func(ha.GuestID) string) {
 	ticker := time.NewTicker(lookEvery)
 	defer ticker.Stop()
@@ -95,8 +96,8 @@ func (a *Alarms) carries() bool {
 	return len(a.carried) > 0
 }
 
-// refute ends what an earlier agent raised and this one's lease core knows to be over. The
-// core itself ends only what it has raised.
+// clearResolved clears the inherited alarms that the lease state shows to be resolved. The lease
+// state machine itself clears only the alarms that it has raised.
 func (a *Alarms) refute(core ha.Status, name func(ha.GuestID) string) {
 	var over [][2]string
 	add := func(kind ha.AlarmKind, guest string, is bool) {
@@ -122,13 +123,13 @@ func (a *Alarms) refute(core ha.Status, name func(ha.GuestID) string) {
 	}
 }
 
-// Set raises or clears an alarm. guest is a name, or empty for the node's own.
-// The text of one that stands is renewed. Advice is told with its beginning alone: it
-// would mislead who reads of its end.
+// Set raises or clears an alarm. guest is a guest name, or empty for a node alarm. Raising an
+// active alarm updates its text. advice appears only in the event that raises the alarm, because it
+// would be misleading in the event that clears it.
 func (a *Alarms) Set(kind, guest string, on bool, text string, advice ...string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if on { // watchers clear the alarms of every guest each second
+	if on { // skipped when clearing, which pollers do for every guest each second
 		text = redact.Text(named(guest, text))
 	}
 	key := [2]string{kind, guest}
@@ -139,7 +140,7 @@ func (a *Alarms) Set(kind, guest string, on bool, text string, advice ...string)
 	case raised:
 		standing.Text = text
 		a.raised[key] = standing
-		delete(a.carried, key) // who is to be told of it has been, or will be
+		delete(a.carried, key) // no new event: the targets were or will be notified of the original
 	case on:
 		begun := api.Alarm{Kind: kind, VM: guest, Text: text, Since: api.Time{Time: time.Now()}}
 		a.raised[key] = begun
@@ -150,10 +151,10 @@ func (a *Alarms) Set(kind, guest string, on bool, text string, advice ...string)
 	}
 }
 
-// overSuffix makes an alarm's kind that of the event of its end.
+// clearedSuffix is appended to an alarm's kind to form the kind of the event that clears it.
 const overSuffix = "-over"
 
-// end clears a raised alarm. The lock must be held.
+// clearLocked clears an active alarm. The caller must hold a.mu.
 func (a *Alarms) end(key [2]string) {
 	was := a.raised[key]
 	delete(a.raised, key)
@@ -165,7 +166,7 @@ func (a *Alarms) end(key [2]string) {
 	})
 }
 
-// Forget ends all alarms of a guest that is no more.
+// ClearGuest clears all alarms of a guest that was removed.
 func (a *Alarms) Forget(guest string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -176,13 +177,13 @@ func (a *Alarms) Forget(guest string) {
 	}
 }
 
-// ofCore are the kinds that the lease core raises and ends, but for the one about the
-// peer, which goes through pair.Peer.
+// leaseAlarmKinds lists the alarms that the lease state machine raises and clears, except for the
+// peer alarm, which cluster.Peer handles.
 var ofCore = []ha.AlarmKind{ha.AlarmWitness, ha.AlarmMode, ha.AlarmUnprotected, ha.AlarmLeaseLow, ha.AlarmLeaseOut,
 	ha.AlarmStorage, ha.AlarmClock, ha.AlarmPromise, ha.AlarmFence, ha.AlarmNotTaken}
 
-// Lapse ends what a lease core raised that is no more: the next one raises what still
-// is, and could not end the rest, of which it does not know.
+// ClearLeaseAlarms clears the alarms of a lease state machine that was discarded. Its successor
+// raises the alarms that still apply, but cannot clear alarms that it never raised.
 func (a *Alarms) Lapse() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -204,17 +205,19 @@ func (a *Alarms) List() []api.Alarm {
 	return list
 }
 
-// hinders are the alarms of a node that keep guests from being moved to it or
-// from it by themselves.
+// migrationBlockingKinds lists the node alarms that prevent automatic migration to or from the
+// node.
 var hinders = []ha.AlarmKind{ha.AlarmPeer, ha.AlarmWitness, ha.AlarmMode, ha.AlarmStorage, ha.AlarmClock}
 
-// Alarms of guests that say nothing about whether one can be moved: those of backups begin so.
+// Guest alarms that do not affect migration: all kinds with the backup prefix, and the memory
+// alarm.
 const (
 	ofBackups = "backup-"
 	ofMemory  = "guest-memory"
 )
 
-// Standing gives one alarm of the node that hinders, and one of each guest.
+// MigrationBlockers returns the text of one node alarm that prevents automatic migration, and of
+// one such alarm per guest.
 func (a *Alarms) Standing() (node string, guests map[string]string) {
 	guests = map[string]string{}
 	for _, alarm := range a.List() {
@@ -229,7 +232,7 @@ func (a *Alarms) Standing() (node string, guests map[string]string) {
 	return node, guests
 }
 
-// store makes one change of an alarm durable, with the event that says so.
+// store persists the raising or clearing of an alarm, in the same transaction as its event.
 func (r alarmRecord) store(tx *store.Tx, state State) error {
 	if state == On {
 		_, err := alarmTable.Put(tx, r.key(), r)

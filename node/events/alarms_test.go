@@ -13,9 +13,9 @@ import (
 	"vmctl/node/events/eventstest"
 )
 
-// TestAlarms: both ends of an alarm are told, once each, and an agent takes over
-// what its forerunner left raised: those that last were told, and it ends the
-// others, whose end nobody saw.
+// TestAlarms checks that raising and clearing an alarm each notify once, and that a restarted agent
+// inherits the active alarms. An inherited alarm that is raised again causes no new notification;
+// the others are cleared after a timeout.
 func TestAlarms(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	db := eventstest.OpenDB(t, path)
@@ -67,8 +67,8 @@ func TestAlarms(t *testing.T) {
 	}
 }
 
-// TestRefutedAlarmsEndAtOnce: what an earlier agent raised ends when this one's lease core
-// knows better, and not half a minute later.
+// TestResolvedAlarmsClearImmediately checks that an inherited alarm is cleared as soon as the lease
+// state contradicts it, without waiting for the timeout.
 func TestRefutedAlarmsEndAtOnce(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()

@@ -7,14 +7,15 @@ import (
 	"vmctl/store"
 )
 
-// keepExpendable is how many expendable events the log holds, on top of keepEvents others.
+// maxExpendableEvents is how many expendable events the log retains, in addition to maxEvents
+// others.
 const keepExpendable = 2000
 
-// expendableLog has the sequence numbers of the expendable events in eventLog.
+// expendableLog holds the sequence numbers of the expendable events in eventLog.
 var expendableLog = store.NewLog[uint64]("expendable-events")
 
-// RecordExpendable is Record for an event that a client or a guest can cause at will. Such
-// events displace only each other from the log.
+// RecordExpendable is like Record, for an event that a client or guest can trigger at will.
+// Expendable events evict only each other from the log.
 func (j *Journal) RecordExpendable(severity, kind, guest, message string, detail ...string) {
 	j.add(entry{Event: newRecord(severity, kind, guest, message, detail), expendable: true})
 }
@@ -30,8 +31,8 @@ func newRecord(severity, kind, guest, message string, detail []string) eventReco
 	return event
 }
 
-// markExpendable notes that the event seq is expendable, and removes the oldest such event
-// if there are too many.
+// markExpendable marks the event seq as expendable, and removes the oldest expendable event if
+// there are too many.
 func markExpendable(tx *store.Tx, seq uint64) error {
 	count, err := expendableLog.Append(tx, seq)
 	if err != nil || count <= keepExpendable {
@@ -47,9 +48,9 @@ func markExpendable(tx *store.Tx, seq uint64) error {
 	return err
 }
 
-// trimLog removes the oldest events. Expendable events do not count against keepEvents.
+// trimLog removes the oldest events. Expendable events do not count toward maxEvents.
 func trimLog(tx *store.Tx) error {
-	newest, _ := expendableLog.Last(tx) // without one its number is 0
+	newest, _ := expendableLog.Last(tx) // Seq is 0 if there is none
 	_, err := eventLog.Trim(tx, keepEvents+int(min(newest.Seq, keepExpendable)))
 	return err
 }

@@ -10,7 +10,8 @@ import (
 	"vmctl/store"
 )
 
-// TestFloodDisplacesNoEvent: a full log loses none of its events to more refusals than it holds.
+// TestFloodDisplacesNoEvent checks that a flood of expendable events evicts no regular event from a
+// full log.
 func TestFloodDisplacesNoEvent(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{})
 	if err != nil {

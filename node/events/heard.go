@@ -11,22 +11,21 @@ import (
 	"vmctl/store"
 )
 
-// keepHeard is how often it is stored how far the targets of notifications are,
-// if nothing else is stored meanwhile: what was delivered since is delivered
-// twice by the agent after one that was killed.
+// cursorFlushInterval is how often the notification cursors are stored if no other write stores
+// them. If the agent is killed, its successor repeats the deliveries made since the last write.
 const keepHeard = 30 * time.Second
 
 var heardTable = store.NewTable[heardRecord]("heard")
 
-// heardRecord is how far the targets of notifications are in the event log.
+// cursorRecord is the stored form of the notification targets' cursors.
 type heardRecord struct {
 	Targets []Heard `msgpack:"targets"`
 }
 
-// notice is an event as the targets of notifications hear of it.
+// notification converts a stored event to the Event that the notifier delivers.
 func (r eventRecord) notice(node string) Event {
 	kind := r.Kind
-	if r.State == Off { // the end of an alarm has the alarm's own kind
+	if r.State == Off { // a cleared alarm is delivered under the alarm's own kind
 		kind = strings.TrimSuffix(kind, overSuffix)
 	}
 	return Event{
@@ -35,8 +34,8 @@ func (r eventRecord) notice(node string) Event {
 	}
 }
 
-// Resume has the targets of notifications told what an earlier agent had not got
-// round to, and keeps on record how far they are.
+// Resume makes notifier deliver the events that a previous agent left undelivered. From then on,
+// the journal persists the notifier's cursors.
 func (j *Journal) Resume(notifier *Notifier, standing *Alarms) error {
 	var stored heardRecord
 	err := j.db.View(func(tx *store.Tx) error {
@@ -59,7 +58,7 @@ func (j *Journal) Resume(notifier *Notifier, standing *Alarms) error {
 	}
 	j.position, j.kept = last, stored.Targets
 	for i := range j.kept {
-		j.kept[i].Ended = -1 // not counted by this run
+		j.kept[i].Ended = -1 // matches no count of this run, so the cursors get stored
 	}
 	gone := notifier.Resume(stored.Targets, last, standing.notices(), j.since)
 	j.heard = notifier.Heard
@@ -70,11 +69,11 @@ func (j *Journal) Resume(notifier *Notifier, standing *Alarms) error {
 	return nil
 }
 
-// newest is the position of the newest event that has one.
+// lastPosition returns the position of the newest stored event that has a position.
 func (j *Journal) newest() (position uint64, err error) {
 	err = j.db.View(func(tx *store.Tx) error {
 		for e, err := range eventLog.Backward(tx) {
-			if err == nil && e.Value.Position > 0 { // a damaged one is passed over
+			if err == nil && e.Value.Position > 0 { // skip damaged entries
 				position = e.Value.Position
 				return nil
 			}
@@ -84,8 +83,7 @@ func (j *Journal) newest() (position uint64, err error) {
 	return position, err
 }
 
-// since gives the events after a position, oldest first; those that cannot be
-// read are missing.
+// eventsSince returns the events after position, oldest first. It logs and skips unreadable events.
 func (j *Journal) since(position uint64) (list []Event) {
 	err := j.db.View(func(tx *store.Tx) error {
 		for e, err := range eventLog.Backward(tx) {
@@ -107,8 +105,8 @@ func (j *Journal) since(position uint64) (list []Event) {
 	return list
 }
 
-// news is how far the targets are, if it is worth being stored; nil: it is not.
-// Targets that were told nothing meanwhile may lag behind what was not for them.
+// changedCursors returns the current cursors if they need to be stored, and nil otherwise. The
+// stored cursor of a target that received nothing may lag by up to maxCursorLag events.
 func (j *Journal) news() []Heard {
 	if j.heard == nil {
 		return nil
@@ -126,11 +124,11 @@ func (j *Journal) news() []Heard {
 	return heard
 }
 
-// lagHeard is how many events that are not for a target go by before it is
-// stored that they did.
+// maxCursorLag is how many events may be filtered out for a target before its cursor is stored
+// again.
 const lagHeard = 1000
 
-// notices are the standing alarms as the targets of notifications hear of them.
+// notifications returns the active alarms as notifier events, oldest first.
 func (a *Alarms) notices() (list []Event) {
 	for _, standing := range a.List() {
 		list = append(list, Event{

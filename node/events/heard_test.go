@@ -20,7 +20,7 @@ import (
 	"vmctl/store"
 )
 
-// run is what an agent has for its events.
+// agentRun holds the event components of one run of an agent.
 type run struct {
 	db       *store.DB
 	notifier *Notifier
@@ -37,7 +37,7 @@ func openDB(t *testing.T, path string) *store.DB {
 	return db
 }
 
-// begun is a run on a store that tells nobody.
+// newSilentRun returns a run on db that has no notifier.
 func begun(t *testing.T, db *store.DB) *run {
 	t.Helper()
 	r := &run{db: db, journal: NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})}
@@ -48,13 +48,13 @@ func begun(t *testing.T, db *store.DB) *run {
 	return r
 }
 
-// TestNotificationsOutliveTheAgent: what a webhook had not got when the agent
-// was killed it gets from the next one, in order and under the same ids, also
-// the end of an alarm that nobody saw.
+// TestNotificationsOutliveTheAgent checks that the events a webhook had not received when the agent
+// was killed are delivered after a restart, in order and with the same IDs. That includes an alarm
+// that was raised and cleared while the webhook was down.
 func TestNotificationsOutliveTheAgent(t *testing.T) {
 	var mu sync.Mutex
 	var got []Delivery
-	seen, again := map[string]bool{}, []string{} // kinds of those that came twice
+	seen, again := map[string]bool{}, []string{} // again lists the kinds of duplicate deliveries
 	away, came := true, make(chan struct{}, 100)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
@@ -89,7 +89,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 		ran := make(chan struct{})
 		go func() { defer close(ran); n.notifier.Run(ctx) }()
 		end := func() { cancel(); <-ran }
-		return n, func() { // nothing is stored on the way
+		return n, func() { // like a crash, stores nothing
 			end()
 			if err := n.db.Close(); err != nil {
 				t.Fatal(err)
@@ -97,7 +97,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 		}
 	}
 	n, kill := begin()
-	if err := n.db.Update(func(tx *store.Tx) error { // by an agent of the version before
+	if err := n.db.Update(func(tx *store.Tx) error { // an event written by an older release
 		_, err := eventLog.Append(tx, eventRecord{Kind: "old", Severity: Info})
 		return err
 	}); err != nil {
@@ -160,14 +160,14 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	}
 	n.journal.FlushHeard()
 	kill()
-	_, kill = begin() // to which nothing is left
+	_, kill = begin() // this run has nothing left to deliver
 	kill()
 	mu.Lock()
 	defer mu.Unlock()
 	if len(came) != 0 {
 		t.Errorf("told more: %+v", got[7:])
 	}
-	// What was on its way when a run was killed may have arrived.
+	// A delivery that was in flight when a run was killed may arrive twice.
 	for _, kind := range again {
 		if kind != "started" {
 			t.Errorf("told again: %q", again)
@@ -175,8 +175,8 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	}
 }
 
-// TestGoneTargetIsTold: what a target had not got that is not configured any
-// more is an event.
+// TestRemovedTargetIsReported checks that one event reports the deliveries that a removed target
+// missed.
 func TestGoneTargetIsTold(t *testing.T) {
 	db := openDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
@@ -220,8 +220,8 @@ func TestGoneTargetIsTold(t *testing.T) {
 	}
 }
 
-// TestHeardIsStoredSeldom: deliveries cost a transaction every half minute at
-// most, and none while nothing is delivered.
+// TestCursorWritesAreRateLimited checks that deliveries cause at most one transaction every 30
+// seconds, and that an idle notifier causes none.
 func TestHeardIsStoredSeldom(t *testing.T) {
 	db := openDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
@@ -261,8 +261,8 @@ func TestHeardIsStoredSeldom(t *testing.T) {
 	})
 }
 
-// TestOlderAgentReadsTheEvents: the version before knows nothing of the fields
-// that were added to an event.
+// TestOlderAgentReadsTheEvents checks that a release that predates the notification fields can
+// still decode stored events.
 func TestOlderAgentReadsTheEvents(t *testing.T) {
 	type older struct {
 		Time     time.Time         `msgpack:"time"`

@@ -18,36 +18,36 @@ import (
 	"vmctl/vm/redact"
 )
 
-// Severities of an event.
+// Event severities.
 const (
 	Info    = "info"
 	Warning = "warning"
 	Alarm   = "alarm"
 )
 
-// keepEvents is how many events the log holds before the oldest go.
+// maxEvents is how many events the log retains before it drops the oldest.
 const keepEvents = 20000
 
 var eventLog = store.NewLog[eventRecord]("events")
 
-// eventRecord is an event in the store.
+// eventRecord is the stored form of an event.
 type eventRecord struct {
 	Time     time.Time         `msgpack:"time"`
 	Kind     string            `msgpack:"kind"`
-	Guest    string            `msgpack:"guest"` // name, as it was then
+	Guest    string            `msgpack:"guest"` // guest name at the time of the event
 	Severity string            `msgpack:"severity"`
 	Message  string            `msgpack:"message"`
 	Detail   map[string]string `msgpack:"detail"`
 
-	// What a later agent needs to tell of it: see notify.Event. Position 0: an agent
-	// of before this field wrote it.
+	// These fields let a later agent deliver the event; see Event. Position is 0 in records of
+	// releases that predate the field.
 	Position uint64 `msgpack:"position,omitempty"`
 	ID       string `msgpack:"id,omitempty"`
 	State    State  `msgpack:"state,omitempty"`
 }
 
-// entry is an event on its way into the log; alarm is what one that begins or
-// ends an alarm changes.
+// entry is an event that is waiting to be stored. If the event raises or clears an alarm, alarm is
+// the record to update.
 type entry struct {
 	Event eventRecord
 	alarm alarmRecord
@@ -55,28 +55,28 @@ type entry struct {
 	expendable bool // see RecordExpendable
 }
 
-// Journal is the event log. Recording never waits for the disk: a writer of
-// its own stores what has been recorded, in order. Every event goes to tell,
-// too, at once and in the same order, which must not wait either.
+// Journal is the event log. Recording never waits for the disk: Run stores the recorded events in
+// the background, in order. Each event is also passed to the notify callback immediately and in the
+// same order, so that callback must not block.
 type Journal struct {
 	db    *store.DB
 	node  string
 	log   *slog.Logger
 	tell  func(Event)
-	run   string         // tells the ids of this run from others'
-	heard func() []Heard // how far the targets are; nil: there are none
+	run   string         // makes event IDs unique across agent runs
+	heard func() []Heard // returns the targets' cursors; nil if there are no targets
 
-	flushing sync.Mutex // held while a batch is stored: batches keep their order
-	kept     []Heard    // what is stored of heard
+	flushing sync.Mutex // held while a batch is stored, to keep batches in order
+	kept     []Heard    // cursors as last stored
 
 	scanning chan struct{} // capacity 1: see scan
 
 	Mu       sync.Mutex
 	Pending  []entry
-	position uint64           // of the newest event
-	recorded map[string]often // by kind and guest
+	position uint64           // position of the newest event
+	recorded map[string]often // keyed by kind and guest
 	wake     chan struct{}    // capacity 1
-	stored   chan struct{}    // closed and replaced when something was stored
+	stored   chan struct{}    // closed and replaced after each write
 }
 
 func NewJournal(db *store.DB, node string, log *slog.Logger, tell func(Event)) *Journal {
@@ -86,7 +86,7 @@ func NewJournal(db *store.DB, node string, log *slog.Logger, tell func(Event)) *
 		recorded: map[string]often{}, scanning: make(chan struct{}, 1), wake: make(chan struct{}, 1), stored: make(chan struct{})}
 }
 
-// Record notes an event; detail is pairs of key and value.
+// Record adds an event to the log. detail holds alternating keys and values.
 func (j *Journal) Record(severity, kind, guest, message string, detail ...string) {
 	j.add(entry{Event: newRecord(severity, kind, guest, message, detail)})
 }
@@ -108,11 +108,11 @@ func (j *Journal) add(e entry) {
 	}
 }
 
-// uuid is a guest's where it does not stand in a path, which has to stay one.
+// guestUUIDPattern matches a UUID that is not part of a file path. Paths must stay intact.
 var uuid = regexp.MustCompile(`(^|[^/\w-])[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}($|[^/\w.-])`)
 
-// named calls the guest that a text is about by its name: errors from below know only its
-// UUID.
+// replaceUUIDs replaces the UUIDs in text with the guest's name. Errors from lower layers know a
+// guest only by its UUID.
 func named(guest, text string) string {
 	if guest == "" {
 		return text
@@ -120,22 +120,23 @@ func named(guest, text string) string {
 	return uuid.ReplaceAllString(text, "${1}"+strings.ReplaceAll(guest, "$", "$$")+"${2}")
 }
 
-// OneLine joins the lines of an error that has several.
+// OneLine joins the lines of a multi-line error message with semicolons.
 func OneLine(text string) string { return strings.ReplaceAll(text, "\n", "; ") }
 
-// strangersEvery bounds how often a kind of event that strangers can cause is
-// stored: they must not push the real history out.
+// throttleInterval is the minimum time between two throttled events of the same kind and guest. It
+// keeps events that outsiders can trigger from evicting the real history.
 const strangersEvery = 10 * time.Second
 
-// often is an event that comes often: when it was recorded, and how many were not since.
+// throttleState holds the time at which a throttled event was last recorded, and the number of
+// occurrences skipped since.
 type often struct {
 	at      time.Time
 	skipped int
 }
 
-// Seldom records an event that a stranger, or the guest itself, can cause at will;
-// those that come too soon are only logged, and counted in the next one. guest is
-// empty for one of the node.
+// RecordThrottled records an event that an outsider or the guest itself can trigger at will.
+// Occurrences within throttleInterval of the last recorded one only go to the agent's log, and are
+// counted in the next recorded event. guest is empty for a node event.
 func (j *Journal) Seldom(severity, kind, guest, message string) {
 	key, now := kind+"/"+guest, time.Now()
 	j.Mu.Lock()
@@ -158,7 +159,7 @@ func (j *Journal) Seldom(severity, kind, guest, message string) {
 	j.RecordExpendable(severity, kind, guest, message)
 }
 
-// Keep stores events until ctx ends, then the last ones.
+// Run stores recorded events until ctx is done, and then flushes the remaining ones.
 func (j *Journal) Keep(ctx context.Context) {
 	often := time.NewTicker(keepHeard)
 	defer often.Stop()
@@ -174,17 +175,17 @@ func (j *Journal) Keep(ctx context.Context) {
 	}
 }
 
-// Flush stores what was recorded before it was called, and with it how far the
-// targets of notifications are.
+// Flush stores all events recorded so far, together with the notification cursors. It writes
+// nothing if no event is pending.
 func (j *Journal) Flush() { j.storePending(false) }
 
-// FlushHeard does, too, where nothing was recorded.
+// FlushCursors is like Flush, but stores changed cursors even if no event is pending.
 func (j *Journal) FlushHeard() { j.storePending(true) }
 
 func (j *Journal) storePending(heardAlone bool) {
 	j.flushing.Lock()
 	defer j.flushing.Unlock()
-	heard := j.news() // before the batch is taken: it is of what is stored with it, or was
+	heard := j.news() // read before taking the batch, so that no cursor is ahead of the stored events
 	j.Mu.Lock()
 	batch := j.Pending
 	j.Pending = nil
@@ -232,7 +233,7 @@ func (j *Journal) storePending(heardAlone bool) {
 	j.Mu.Unlock()
 }
 
-// Events yields what the filter selects.
+// Events yields the events that match filter, oldest first.
 func (j *Journal) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[api.Event, error] {
 	return func(yield func(api.Event, error) bool) {
 		for last := filter.After; ctx.Err() == nil; {
@@ -270,7 +271,7 @@ func (j *Journal) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[
 	}
 }
 
-// pageSize bounds what is read from the log in one transaction.
+// pageSize is the maximum number of events read in one transaction.
 const pageSize = 500
 
 func (j *Journal) After(last uint64) ([]api.Event, error) {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// TestSeldom: what a guest or a stranger can cause as often as it likes is recorded now
-// and then, and the rest is counted.
+// TestRecordThrottled checks that a frequent event is recorded once per interval and guest, and
+// that the skipped occurrences are counted.
 func TestSeldom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		told := 0
@@ -34,7 +34,8 @@ func TestSeldom(t *testing.T) {
 	})
 }
 
-// TestGuestsAreNamed: who reads an event knows his guests by name, and paths stay right.
+// TestGuestsAreNamed checks that UUIDs in messages are replaced by the guest's name, except within
+// file paths.
 func TestGuestsAreNamed(t *testing.T) {
 	const id = "651268ef-3396-4761-8958-0b177f74e163"
 	for text, want := range map[string]string{

@@ -8,40 +8,41 @@ import (
 	"time"
 )
 
-// Config lists the targets: "notify:" of the agent's config file. It has no
-// decoder of its own, so that the strictness of the file's holds for it too.
+// NotifyConfig lists the notification targets; it is the "notify:" section of the agent's config
+// file. It deliberately has no custom decoder, so that the file's strict decoding applies to it.
 type Config []Target
 
-// Target is one of webhook, mail, exec and syslog.
+// NotifyTarget configures one notification target. Exactly one of Webhook, Mail, Exec and Syslog
+// must be set.
 type Target struct {
-	Webhook    string `yaml:"webhook"`     // URL, http or https
-	SecretFile string `yaml:"secret_file"` // of the webhook's signature; none: unsigned
-	CAFile     string `yaml:"ca_file"`     // PEM; trusted instead of the system's authorities
+	Webhook    string `yaml:"webhook"`     // http or https URL
+	SecretFile string `yaml:"secret_file"` // holds the webhook's signing key; empty means unsigned
+	CAFile     string `yaml:"ca_file"`     // PEM certificates trusted instead of the system's CAs
 
-	Mail   string `yaml:"mail"`   // addresses; SecretFile and CAFile are for the Server
-	From   string `yaml:"from"`   // empty: the first of them
-	Server string `yaml:"server"` // empty: this host
+	Mail   string `yaml:"mail"`   // recipients; SecretFile and CAFile then apply to Server
+	From   string `yaml:"from"`   // defaults to the first recipient
+	Server string `yaml:"server"` // defaults to localhost
 	User   string `yaml:"user"`
 
 	Exec string `yaml:"exec"` // absolute path of a program
 
 	Syslog bool `yaml:"syslog"`
 
-	// Least is the severity below which plain events are not told: info (the
-	// default: everything), warning or alarm. Both ends of alarms always are.
+	// Least is the minimum severity of the plain events that are delivered: info (the default),
+	// warning or alarm. Raised and cleared alarms are always delivered.
 	Least string `yaml:"least"`
 
-	Timeout time.Duration `yaml:"timeout"` // of one delivery; 0: defaultTimeout
+	Timeout time.Duration `yaml:"timeout"` // per delivery; 0 means defaultTimeout
 }
 
-// Bounds of a delivery's time, and of the number of targets.
+// Limits on the delivery timeout and on the number of targets.
 const (
 	defaultTimeout = 10 * time.Second
 	maxTimeout     = 5 * time.Minute
 	mostTargets    = 32
 )
 
-// Check says what is wrong with c by itself; it opens no file.
+// Check validates c without opening any file.
 func (c Config) Check() error {
 	if len(c) > mostTargets {
 		return fmt.Errorf("notify: %d targets are too many; the maximum is %d", len(c), mostTargets)
@@ -76,7 +77,7 @@ func (t Target) check() error {
 	if t.Webhook+t.Mail == "" && (t.SecretFile != "" || t.CAFile != "") {
 		return errors.New("use secret_file and ca_file only with a webhook or mail")
 	}
-	if t.SecretFile != "" && !filepath.IsAbs(t.SecretFile) { // it may be the secret itself
+	if t.SecretFile != "" && !filepath.IsAbs(t.SecretFile) { // not quoted in the error: it may be the secret itself
 		return errors.New("secret_file is not an absolute path: name the file that has the secret")
 	}
 	for _, path := range []string{t.CAFile, t.Exec} {
@@ -91,7 +92,7 @@ func (t Target) check() error {
 	if t.Webhook == "" {
 		return nil
 	}
-	// The URL is not repeated: many have a secret in them.
+	// The errors do not quote the URL, because webhook URLs often contain a secret.
 	target, err := url.Parse(t.Webhook)
 	if err != nil || target.Scheme != "http" && target.Scheme != "https" || target.Hostname() == "" {
 		return errors.New("webhook: give an absolute URL that begins with https:// or http://")

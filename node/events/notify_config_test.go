@@ -15,7 +15,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// parseConfig reads targets from one strict YAML document and checks them.
+// parseConfig strictly decodes targets from a single YAML document and validates them.
 func parseConfig(data []byte) (Config, error) {
 	var c Config
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
@@ -64,7 +64,8 @@ func TestParseConfig(t *testing.T) {
 	}
 }
 
-// TestNew: what is missing is found out at the start, and keeps no agent from it.
+// TestNewNotifierReportsBadFiles checks that missing or invalid files are detected at startup, but
+// do not make NewNotifier fail.
 func TestNew(t *testing.T) {
 	good := write(t, "hook", "#!/bin/sh\n", 0o755)
 	plain := write(t, "plain", "x", 0o600)
@@ -100,7 +101,7 @@ func TestNew(t *testing.T) {
 	}
 }
 
-// TestLateTarget: a program that comes after the start is told.
+// TestLazyTarget checks that a program installed after startup receives notifications.
 func TestLateTarget(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "hook")
 	n, err := New(Config{{Exec: path}}, silent)

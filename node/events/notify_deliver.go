@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// The pause between two attempts doubles from the first to the last.
+// The retry backoff doubles from minBackoff up to maxBackoff.
 const (
 	firstPause = time.Second
 	lastPause  = time.Minute
 )
 
-// after is an error with the target's own word on when to try again.
+// retryAfterError is a delivery error with the retry delay that the target requested.
 type after struct {
 	error
 	pause time.Duration
@@ -21,7 +21,7 @@ type after struct {
 
 func (a after) Unwrap() error { return a.error }
 
-// deliver gives t its events, in order, until ctx ends.
+// deliver sends the queued events of t in order until ctx is done.
 func (n *Notifier) deliver(ctx context.Context, t *target) {
 	for {
 		n.mu.Lock()
@@ -50,8 +50,8 @@ func (n *Notifier) deliver(ctx context.Context, t *target) {
 	}
 }
 
-// insist tries until the delivery is taken or refused, or ctx ends. The log gets
-// one line when a target fails and one when it works again.
+// sendWithRetry retries a delivery until the target accepts or rejects it, or ctx is done. It logs
+// one warning when the target starts failing, and one message when the target recovers.
 func (n *Notifier) insist(ctx context.Context, t *target, d Delivery) error {
 	var failing time.Time
 	for pause := firstPause; ; pause = min(2*pause, lastPause) {
@@ -76,7 +76,7 @@ func (n *Notifier) insist(ctx context.Context, t *target, d Delivery) error {
 			n.fails(t, failing, err)
 			n.log.Debug("cannot deliver notifications", "target", t.name(), "error", err)
 		}
-		// Not all nodes at once when a target comes back.
+		// Add jitter, so that the nodes do not all retry at once when a target recovers.
 		wait := pause/2 + rand.N(pause/2)
 		if a, ok := errors.AsType[after](err); ok {
 			wait = max(wait, a.pause)

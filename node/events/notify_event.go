@@ -6,24 +6,25 @@ import (
 	"unicode"
 )
 
-// State says which end of an alarm an event is.
+// AlarmState says whether an event raises or clears an alarm.
 type State string
 
-// The states of events; plain events have none.
+// Values of AlarmState. Plain marks an event that neither raises nor clears an alarm.
 const (
 	Plain State = ""
 	On    State = "on"
 	Off   State = "off"
 )
 
-// Severities of events, in the words of the agent's event log.
+// Notification severities. The values equal those of the event log.
 const (
 	NotifyInfo    = "info"
 	NotifyWarning = "warning"
 	NotifyAlarm   = "alarm"
 )
 
-// rank orders severities; what is unknown is told to everybody.
+// severityRank orders severities. An unknown severity ranks highest, so that every target receives
+// the event.
 func rank(severity string) int {
 	switch severity {
 	case NotifyInfo, "":
@@ -34,26 +35,27 @@ func rank(severity string) int {
 	return 2
 }
 
-// Event is something that happened. Time is now if it is zero.
+// Event is an event as the Notifier receives it. A zero Time means now.
 type Event struct {
 	Kind     string
 	Severity string
-	VM       string // the guest's name; empty: the node's own
+	VM       string // guest name; empty for a node event
 	Node     string
 	Message  string
 	Time     time.Time
 	State    State
 
-	// ID and Position are those of the event in its owner's log. Positions rise
-	// from one event to the next, over all runs. Position 0: it is in no log, and
-	// after a restart nobody hears of it. ID empty: it gets one.
+	// ID and Position identify the event in the journal. Positions increase monotonically across
+	// agent runs. An event with Position 0 is not in the journal and is not replayed after a
+	// restart. An empty ID is replaced by a generated one.
 	ID       string
 	Position uint64
 }
 
-// Delivery is what a target gets: an event and what went before it.
+// Delivery is the payload that a target receives: an event, with counts of the events that were
+// suppressed or dropped before it.
 type Delivery struct {
-	Version  int    `json:"version"` // 1; fields are added, never renamed
+	Version  int    `json:"version"` // always 1; fields may be added, never renamed
 	ID       string `json:"id"`
 	Kind     string `json:"kind"`
 	Severity string `json:"severity"`
@@ -62,17 +64,17 @@ type Delivery struct {
 	Message  string `json:"message"`
 	Time     string `json:"time"` // RFC 3339 with milliseconds, UTC
 	State    State  `json:"state,omitempty"`
-	Repeated int    `json:"repeated,omitempty"` // equal events not told since the last
+	Repeated int    `json:"repeated,omitempty"` // identical events suppressed since the last delivery
 	Dropped  int    `json:"dropped,omitempty"`  // deliveries lost before this one
 
-	position uint64 // of the event
-	standing bool   // an alarm of before the target's time
+	position uint64 // the event's position in the journal
+	standing bool   // an alarm that was already active at the target's cursor
 }
 
 const (
 	timeLayout  = "2006-01-02T15:04:05.000Z07:00"
-	mostWord    = 256  // bytes of a kind, a name
-	mostMessage = 4096 // bytes: a datagram of the system's log takes it
+	mostWord    = 256  // bytes in a kind, severity or name
+	mostMessage = 4096 // bytes; small enough for one syslog datagram
 )
 
 func newDelivery(id string, e Event, repeated int) Delivery {
@@ -82,8 +84,8 @@ func newDelivery(id string, e Event, repeated int) Delivery {
 	}
 }
 
-// tidy makes e fit for every target: parts of bounded length, without control
-// characters but the line ends of a message.
+// sanitized returns a copy of e that is safe for every target. Its fields have limited length and
+// no control characters, except for newlines in the message.
 func (e Event) tidy() Event {
 	for _, word := range []*string{&e.Kind, &e.Severity, &e.VM, &e.Node} {
 		*word = short(strings.ReplaceAll(*word, "\n", " "), mostWord)

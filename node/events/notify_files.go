@@ -12,7 +12,8 @@ import (
 	"vmctl/vm/parse"
 )
 
-// trusting trusts the certificates in a file; without one the system's.
+// newTLSConfig returns a TLS configuration that trusts the certificates in the file at path, or the
+// system's CAs if path is empty.
 func trusting(path string) (*tls.Config, error) {
 	settings := &tls.Config{MinVersion: tls.VersionTLS12}
 	if path != "" {
@@ -28,7 +29,8 @@ func trusting(path string) (*tls.Config, error) {
 	return settings, nil
 }
 
-// readSecret is called for every attempt, so that a new one needs no restart.
+// readSecret reads a secret file, or returns nil if path is empty. It is called for every delivery
+// attempt, so that a secret can be rotated without a restart.
 func readSecret(path string) ([]byte, error) {
 	if path == "" {
 		return nil, nil

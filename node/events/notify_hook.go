@@ -16,11 +16,11 @@ import (
 )
 
 const (
-	mostOutput = 4096 // bytes of a program's output that are logged
+	mostOutput = 4096 // how much of a program's output is logged
 	grace      = time.Second
 )
 
-// hook runs a program for each delivery.
+// hook is a sender that runs a program for each delivery.
 type hook struct {
 	path    string
 	timeout time.Duration
@@ -40,8 +40,8 @@ func newHook(t Target, log *slog.Logger) (*hook, error) {
 
 func (h *hook) name() string { return "exec " + h.path }
 
-// send runs the program. It fails only when the program could not be started:
-// one that ran has been told, and may have done half of its work.
+// send runs the program, and fails only if the program could not be started. A program that ran
+// must not be retried, because it has received the event and may have acted on it.
 func (h *hook) send(ctx context.Context, d Delivery) error {
 	err := h.test(ctx, d)
 	if errors.Is(err, errProgram) {
@@ -50,10 +50,10 @@ func (h *hook) send(ctx context.Context, d Delivery) error {
 	return err
 }
 
-// errProgram: the program ran and failed.
+// errProgram means that the program ran and failed.
 var errProgram = errors.New("the program failed")
 
-// test runs the program and says how it ended, too.
+// test runs the program. Unlike send, test also returns an error if the program fails.
 func (h *hook) test(ctx context.Context, d Delivery) error {
 	body, err := json.Marshal(d)
 	if err != nil {
@@ -67,7 +67,7 @@ func (h *hook) test(ctx context.Context, d Delivery) error {
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(append(body, '\n')), output, output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = grace // a child that left the group may hold the output
+	cmd.WaitDelay = grace // a child that left the process group may keep the pipe open
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start the program: %w", err)
 	}
@@ -89,7 +89,7 @@ func (h *hook) test(ctx context.Context, d Delivery) error {
 	return nil
 }
 
-// environment is all that a program gets: the agent's own has no business there.
+// hookEnv returns the program's complete environment. Nothing is inherited from the agent.
 func environment(d Delivery) []string {
 	return []string{
 		"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8", "HOME=/",
@@ -99,8 +99,8 @@ func environment(d Delivery) []string {
 	}
 }
 
-// output keeps the beginning of what a program writes. The buffer is not
-// embedded: its ReadFrom would let everything in.
+// cappedOutput retains the first maxHookOutput bytes that a program writes. The buffer is not
+// embedded, because its ReadFrom method would bypass the limit.
 type output struct{ kept bytes.Buffer }
 
 func (o *output) Write(b []byte) (int, error) {

@@ -6,7 +6,8 @@ import (
 	"net/url"
 )
 
-// open makes the sender to a target. It needs the files that the target names.
+// newSender returns the sender for a target. It fails if a file that the target names is missing or
+// invalid.
 func (t Target) open(log *slog.Logger) (sender, error) {
 	switch {
 	case t.Webhook != "":
@@ -19,8 +20,8 @@ func (t Target) open(log *slog.Logger) (sender, error) {
 	return newSyslog(t), nil
 }
 
-// late is a target of which a file was not there, or not as it must be, when the agent
-// started. Each delivery looks again.
+// lazySender stands in for a target whose files were missing or invalid when the agent started. It
+// tries to create the real sender on every delivery.
 type late struct {
 	target Target
 	log    *slog.Logger

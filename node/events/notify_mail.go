@@ -21,7 +21,7 @@ import (
 	"time"
 )
 
-// mailer hands deliveries to a mail server.
+// mailer is a sender that submits deliveries to an SMTP server.
 type mailer struct {
 	Target
 	to     []*mail.Address
@@ -87,7 +87,7 @@ func (m *mailer) send(ctx context.Context, d Delivery) error {
 }
 
 func (m *mailer) greet(conn net.Conn) (*smtp.Client, error) {
-	local := conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback() && m.CAFile == "" // its certificate is of another name
+	local := conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback() && m.CAFile == "" // a local server's certificate is for another name
 	if m.server.Scheme == "smtps" {
 		conn = tls.Client(conn, m.tls)
 	}
@@ -110,7 +110,8 @@ func (m *mailer) greet(conn net.Conn) (*smtp.Client, error) {
 	return c, c.Auth(&login{m.User, string(password)})
 }
 
-// greeting is this host's name if that has a domain, or else its address: strict servers take nothing else.
+// heloName returns the name for the EHLO command: the host name if it is fully qualified, and
+// otherwise an address literal. Strict servers accept nothing else.
 func greeting(own net.IP) string {
 	switch name, _ := os.Hostname(); {
 	case strings.Contains(name, "."):
@@ -121,7 +122,8 @@ func greeting(own net.IP) string {
 	return "[" + own.String() + "]"
 }
 
-// login is PLAIN, or LOGIN for servers that lack it, as Microsoft's do.
+// passwordAuth is an smtp.Auth that holds a user name and a password. It uses PLAIN, or LOGIN for
+// servers without PLAIN, such as Microsoft's.
 type login []string
 
 func (l *login) Start(server *smtp.ServerInfo) (string, []byte, error) {
@@ -141,7 +143,8 @@ func (l *login) Next(_ []byte, more bool) (word []byte, err error) {
 	return word, nil
 }
 
-// hand sends to all whom the server takes. It is not sent again for the others: one full mailbox would hold up all alarms.
+// submit sends the message to all recipients that the server accepts. The message is not retried
+// for rejected recipients, because one full mailbox would then block all alarms.
 func (m *mailer) hand(c *smtp.Client, d Delivery) error {
 	if err := c.Mail(m.from.Address); err != nil {
 		return err
@@ -163,7 +166,7 @@ func (m *mailer) hand(c *smtp.Client, d Delivery) error {
 	if err = cmp.Or(err, body.Close()); err != nil && !forGood(err) {
 		return err
 	}
-	_ = c.Quit() // it has the letter
+	_ = c.Quit() // the server has already answered the message
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: %w", errRefused, errors.Join(append(refused, err)...))
@@ -198,6 +201,6 @@ func (m *mailer) letter(d Delivery) []byte {
 	if d.State == On {
 		fmt.Fprintf(text, "What to do: /usr/share/doc/vmctl/docs/alarms.md, under %s.\n", d.Kind)
 	}
-	_ = text.Close() // a buffer takes all
+	_ = text.Close() // writes to a bytes.Buffer cannot fail
 	return letter.Bytes()
 }

@@ -17,13 +17,13 @@ import (
 	"time"
 )
 
-// office is a mail server for one connection.
+// fakeSMTP is an SMTP server that serves one connection.
 type office struct {
-	starts, begins bool              // it offers STARTTLS; it has TLS from the first byte
-	auth           string            // what it offers
-	answers        map[string]string // to lines, and to "." for the letter
+	starts, begins bool              // whether it offers STARTTLS, and whether it uses implicit TLS
+	auth           string            // advertised AUTH mechanisms
+	answers        map[string]string // reply overrides by command; "." is the end of the message
 
-	heard   []string // "tls", what came for a login, and the commands but EHLO
+	heard   []string // "tls", the login credentials, and the envelope commands
 	letters []string
 }
 
@@ -79,7 +79,8 @@ func (o *office) serve(conn net.Conn, settings *tls.Config) {
 	}
 }
 
-// post hands a delivery to an office. A CAFile of the target stands for the office's certificate.
+// sendMail sends a delivery to a fakeSMTP. A non-empty target.CAFile is replaced by a file with the
+// server's certificate.
 func post(t *testing.T, o *office, target Target, d Delivery) error {
 	t.Helper()
 	certified := httptest.NewTLSServer(nil)
@@ -148,7 +149,8 @@ func TestMail(t *testing.T) {
 	}
 }
 
-// TestLetter: what a guest or a user wrote is no header, no command and no second letter.
+// TestMailInjection checks that text from a guest or user cannot inject a header, an SMTP command
+// or a second message.
 func TestLetter(t *testing.T) {
 	d, o := sample, &office{}
 	d.VM = "wéb\r\nBcc: eve@example.org"

@@ -11,50 +11,52 @@ import (
 	"time"
 )
 
-// errRefused: the target will never take this delivery, but may take others.
+// errRefused means that the target permanently rejected this delivery, but may accept others.
 var errRefused = errors.New("refused")
 
-// errPartly: some of those behind the target have the delivery. It counts as told, or they would get it again.
+// errPartialDelivery means that only some of the target's recipients received the delivery. The
+// delivery counts as successful, because a retry would send those recipients a duplicate.
 var errPartly = errors.New("not taken for all")
 
-// sender delivers to one target, once.
+// sender makes single delivery attempts to one target.
 type sender interface {
 	send(ctx context.Context, d Delivery) error
-	name() string // for the log: without secrets
+	name() string // for logs; contains no secrets
 }
 
-// Notifier hands events to its targets. Its methods are safe for concurrent use.
+// Notifier delivers events to the notification targets. Its methods are safe for concurrent use.
 type Notifier struct {
 	log     *slog.Logger
-	run     string // tells the ids of this run from others'
+	run     string // makes generated IDs unique across agent runs
 	missing error
 
 	mu      sync.Mutex
 	number  int
-	last    uint64 // the newest position
+	last    uint64 // newest journal position seen
 	repeats repeats
 	targets []*target
-	wake    chan struct{} // capacity 1: there is a new window
+	wake    chan struct{} // capacity 1; signals a new suppression window
 }
 
 type target struct {
 	sender
-	least int           // rank of the severity of the events it gets
+	least int           // rank of the minimum severity
 	wake  chan struct{} // capacity 1
-	kind  string        // of target
-	key   string        // by which the next run knows it
+	kind  string        // webhook, mail, exec or syslog
+	key   string        // identifies the target across restarts
 
-	// Guarded by the notifier's lock.
+	// The following fields are guarded by Notifier.mu.
 	queue   queue
-	from    uint64    // what is up to here is not told to it
-	ended   int       // deliveries that were taken or refused
-	told    int       // delivered
-	failing time.Time // since when it takes nothing; zero: it works
+	from    uint64    // events up to this position are not sent
+	ended   int       // deliveries that were accepted or rejected
+	told    int       // deliveries that were accepted
+	failing time.Time // zero while the target works
 	reason  error
 }
 
-// New makes a notifier. A target whose files are not as they must be (a program, a secret,
-// authorities) keeps nobody from starting: see Missing. Nothing is sent before Run.
+// NewNotifier returns a notifier for the configured targets. A missing or invalid program, secret
+// file or CA file is not an error here, so that it cannot prevent the agent from starting; see
+// SetupError. Nothing is sent before Run is called.
 func New(c Config, log *slog.Logger) (*Notifier, error) {
 	if err := c.Check(); err != nil {
 		return nil, err
@@ -77,7 +79,7 @@ func New(c Config, log *slog.Logger) (*Notifier, error) {
 	return n, nil
 }
 
-// Missing says which targets could not be told anything when n was made, and why.
+// SetupError returns the errors of the targets that were unusable when n was created, or nil.
 func (n *Notifier) Missing() error { return n.missing }
 
 func newNotifier(senders []sender, log *slog.Logger) *Notifier {
@@ -90,8 +92,8 @@ func newNotifier(senders []sender, log *slog.Logger) *Notifier {
 	return n
 }
 
-// Notify hands an event to all targets. It never blocks; before Run events
-// wait, after it they go nowhere.
+// Notify queues an event for all targets and never blocks. Events queued before Run wait for it;
+// events queued after Run has returned are not delivered.
 func (n *Notifier) Notify(e Event) {
 	now := time.Now()
 	if e.Time.IsZero() {
@@ -107,7 +109,7 @@ func (n *Notifier) Notify(e Event) {
 	poke(n.wake)
 }
 
-// enqueue wants the lock.
+// enqueue adds e to the queue of every target that should receive it. The caller must hold n.mu.
 func (n *Notifier) enqueue(e Event, repeated int) {
 	d := n.delivery(e, repeated)
 	for _, t := range n.targets {
@@ -119,7 +121,7 @@ func (n *Notifier) enqueue(e Event, repeated int) {
 	}
 }
 
-// delivery makes one of e. It wants the lock.
+// delivery builds the Delivery for e, and generates an ID if e has none. The caller must hold n.mu.
 func (n *Notifier) delivery(e Event, repeated int) Delivery {
 	if e.ID == "" {
 		n.number++
@@ -135,8 +137,8 @@ func poke(wake chan struct{}) {
 	}
 }
 
-// Run delivers until ctx ends, and returns when nothing of it is left. It is
-// called once.
+// Run delivers events until ctx is done, and returns after all its goroutines have exited. It must
+// be called only once.
 func (n *Notifier) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	for _, t := range n.targets {
@@ -159,13 +161,14 @@ func (n *Notifier) Run(ctx context.Context) {
 	}
 }
 
-// summarize tells the last event of a window. It wants the lock.
+// summarize queues the last suppressed event of a window, with the repeat count. The caller must
+// hold n.mu.
 func (n *Notifier) summarize(t told) {
-	// The event that is told is not one of those it stands for.
+	// The count excludes the event that is sent.
 	n.enqueue(t.last, t.repeated-1)
 }
 
-// wait returns when a window may be over, and whether ctx has not ended.
+// wait blocks until a suppression window may have expired. It returns false if ctx is done.
 func (n *Notifier) wait(ctx context.Context) bool {
 	n.mu.Lock()
 	next := n.repeats.next()

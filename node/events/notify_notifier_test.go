@@ -15,9 +15,9 @@ import (
 
 var silent = slog.New(slog.DiscardHandler)
 
-// fake is a target that does what a test says.
+// fakeSender is a sender with scripted results that records the deliveries it accepts.
 type fake struct {
-	answer func(attempt int, d Delivery) error // nil: takes everything
+	answer func(attempt int, d Delivery) error // nil accepts every delivery
 	hang   bool
 
 	mu       sync.Mutex
@@ -46,7 +46,7 @@ func (f *fake) send(ctx context.Context, d Delivery) error {
 	return nil
 }
 
-// told is what was delivered, in short.
+// summary returns the accepted deliveries in the form vm/kindstate*repeated-dropped.
 func (f *fake) told() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -79,7 +79,7 @@ func (n *Notifier) windows() int {
 	return len(n.repeats.seen)
 }
 
-// start runs a notifier in a bubble of synctest; it ends with the test.
+// startNotifier runs a notifier until the test ends. It must be called in a synctest bubble.
 func start(t *testing.T, senders ...sender) *Notifier {
 	ctx, cancel := context.WithCancel(t.Context())
 	n := newNotifier(senders, silent)
@@ -119,7 +119,7 @@ func TestRepeats(t *testing.T) {
 		if got := f.told(); got != "a/crash" {
 			t.Fatalf("long after: %s", got)
 		}
-		// An alarm that flaps is told each time, one that is raised twice is not.
+		// Every change of an alarm's state is sent, but a repeated state is suppressed.
 		f.forget()
 		for _, state := range []State{On, On, Off, On, Off, Off, Off} {
 			say("lost", "", "peer", state)
@@ -132,7 +132,7 @@ func TestRepeats(t *testing.T) {
 		if got := f.told(); got != "loston lostoff*1 loston lostoff lostoff*1" {
 			t.Errorf("after the alarm's window: %s", got)
 		}
-		if n.windows() != 1 { // the summary's own window
+		if n.windows() != 1 { // the window that the summary opened
 			t.Errorf("%d windows", n.windows())
 		}
 		time.Sleep(2 * window)
@@ -202,8 +202,8 @@ func TestRefused(t *testing.T) {
 	})
 }
 
-// TestOverflow: a target that is away for long loses plain events, is told how
-// many, and hears both ends of every alarm it hears of.
+// TestOverflow checks that a target with a long outage loses only plain events, learns how many it
+// lost, and receives both transitions of an alarm.
 func TestOverflow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		away := true
@@ -215,7 +215,7 @@ func TestOverflow(t *testing.T) {
 		}}
 		n := start(t, f)
 		n.Notify(Event{Kind: "first"})
-		synctest.Wait() // it is being delivered: not to be lost
+		synctest.Wait() // "first" is now in flight and must not be dropped
 		n.Notify(Event{Kind: "lost", State: On})
 		for i := range 2 * mostQueued {
 			n.Notify(Event{Kind: fmt.Sprint(i)})
@@ -240,8 +240,8 @@ func TestOverflow(t *testing.T) {
 	})
 }
 
-// TestAlarmsInAFullQueue: whatever is lost, what a target hears of an alarm
-// alternates, and its last word is the truth.
+// TestAlarmsInAFullQueue checks that, whatever is dropped, the delivered states of an alarm
+// alternate and the last one is the true state.
 func TestAlarmsInAFullQueue(t *testing.T) {
 	for seed := range uint64(4) {
 		random := rand.New(rand.NewPCG(seed, 1))
@@ -286,8 +286,8 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 	}
 }
 
-// TestNeverBlocks: no target is asked while Notify runs, and Run ends with ctx
-// though targets hang.
+// TestNeverBlocks checks that Notify never waits for a target, and that Run returns on cancellation
+// even if targets hang.
 func TestNeverBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())

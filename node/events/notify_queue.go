@@ -1,19 +1,19 @@
 package events
 
-// mostQueued is how many deliveries wait for a target. The ends of alarms that
-// the target heard of, or will, are kept beyond that: two an alarm at most.
+// maxQueued is the capacity of a target's queue. Alarm transitions that the target needs for a
+// consistent view are retained beyond that capacity, at most two per alarm.
 const mostQueued = 512
 
-// queue is what one target has not got yet, the oldest first. It is not safe
-// for concurrent use.
+// queue holds the pending deliveries of one target, oldest first. It is not safe for concurrent
+// use.
 type queue struct {
 	items   []Delivery
-	busy    bool // the first is being delivered
-	dropped int  // lost, and not yet told
-	lost    int  // ever
+	busy    bool // items[0] is being delivered
+	dropped int  // losses not yet reported to the target
+	lost    int  // total losses
 
-	oldest uint64 // the first position of those that dropped counts; 0: none
-	late   uint64 // and of those lost since take
+	oldest uint64 // lowest position among the unreported losses; 0 if none
+	late   uint64 // lowest position lost since the last take; 0 if none
 }
 
 func (q *queue) add(d Delivery) {
@@ -22,7 +22,8 @@ func (q *queue) add(d Delivery) {
 	}
 }
 
-// dropOne makes room, and says whether there was something to drop.
+// dropOne drops the oldest plain event or, failing that, redundant alarm transitions. It reports
+// whether anything was dropped.
 func (q *queue) dropOne() bool {
 	first := 0
 	if q.busy {
@@ -34,7 +35,7 @@ func (q *queue) dropOne() bool {
 			return true
 		}
 	}
-	next := map[Delivery]int{} // the next delivery of the same alarm
+	next := map[Delivery]int{} // index of the next delivery for the same alarm
 	for i := len(q.items) - 1; i >= first; i-- {
 		key := Delivery{Kind: q.items[i].Kind, VM: q.items[i].VM, Node: q.items[i].Node}
 		later, ok := next[key]
@@ -42,8 +43,8 @@ func (q *queue) dropOne() bool {
 		if !ok {
 			continue
 		}
-		// A state told again is nothing new; an alarm that began and ended leaves
-		// the target where it was.
+		// A repeated state adds no information, and an alarm that was raised and then cleared
+		// leaves the target's view unchanged.
 		if q.items[i].State == q.items[later].State {
 			q.drop(later)
 			return true
@@ -62,14 +63,14 @@ func (q *queue) drop(i int) {
 	q.items = append(q.items[:i], q.items[i+1:]...)
 }
 
-// miss counts losses, the first of which is at position.
+// recordLoss adds count lost deliveries, the first of which is at position.
 func (q *queue) miss(count int, position uint64) {
 	q.dropped += count
 	q.lost += count
 	q.oldest, q.late = earlier(q.oldest, position), earlier(q.late, position)
 }
 
-// earlier is the smaller position; 0 is none.
+// minPosition returns the lower of two positions, treating 0 as unset.
 func earlier(a, b uint64) uint64 {
 	if a == 0 || b == 0 {
 		return a + b
@@ -77,8 +78,8 @@ func earlier(a, b uint64) uint64 {
 	return min(a, b)
 }
 
-// settled is the position up to which nothing waits, and no loss is untold, if
-// last is the newest.
+// completedPosition returns the position up to which no delivery is pending and no loss is
+// unreported. last is the newest position in the journal.
 func (q *queue) settled(last uint64) uint64 {
 	if q.oldest > 0 {
 		last = min(last, q.oldest-1)
@@ -91,7 +92,7 @@ func (q *queue) settled(last uint64) uint64 {
 	return last
 }
 
-// take is the oldest delivery; it stays in the queue until done.
+// take returns the oldest delivery, which stays in the queue until done is called.
 func (q *queue) take() (Delivery, bool) {
 	if len(q.items) == 0 {
 		return Delivery{}, false
@@ -102,7 +103,7 @@ func (q *queue) take() (Delivery, bool) {
 	return d, true
 }
 
-// done ends what take began. A delivery that was refused is lost.
+// done removes the delivery that take returned. A rejected delivery counts as lost.
 func (q *queue) done(d Delivery, refused bool) {
 	q.items, q.busy = q.items[1:], false
 	if refused {

@@ -5,25 +5,26 @@ import (
 	"time"
 )
 
-// window is how long an event that was told is not told again.
+// repeatWindow is how long repeats of an event are suppressed after the event was sent.
 const window = 30 * time.Second
 
 type eventKey struct{ node, kind, vm string }
 
-// repeats finds events that say nothing new. It is not safe for concurrent use.
+// repeatFilter suppresses repeated events. It is not safe for concurrent use.
 type repeats struct {
 	seen map[eventKey]*told
 }
 
 type told struct {
 	state    State
-	until    time.Time // the end of its window
-	repeated int       // since then
-	first    uint64    // the position of the first of those
+	until    time.Time // end of the suppression window
+	repeated int       // events suppressed in this window
+	first    uint64    // position of the first suppressed event
 	last     Event
 }
 
-// fresh says whether e is to be told now, and how many before it were not.
+// admit reports whether e should be sent now. If so, it also returns the number of events that were
+// suppressed before e.
 func (r *repeats) fresh(e Event, now time.Time) (repeated int, ok bool) {
 	key := eventKey{e.Node, e.Kind, e.VM}
 	t := r.seen[key]
@@ -42,7 +43,7 @@ func (r *repeats) fresh(e Event, now time.Time) (repeated int, ok bool) {
 	return repeated, true
 }
 
-// end ends all windows and returns those that had repetitions.
+// flush closes all windows and returns those with suppressed events.
 func (r *repeats) end() (list []told) {
 	for _, t := range r.seen {
 		if t.repeated > 0 {
@@ -54,7 +55,8 @@ func (r *repeats) end() (list []told) {
 	return list
 }
 
-// due forgets windows that are over and returns those that had repetitions.
+// expire returns the expired windows that have suppressed events, and restarts them. It deletes the
+// other expired windows.
 func (r *repeats) due(now time.Time) (list []told) {
 	for key, t := range r.seen {
 		switch {
@@ -74,7 +76,8 @@ func sortTold(list []told) {
 	slices.SortFunc(list, func(a, b told) int { return a.last.Time.Compare(b.last.Time) })
 }
 
-// next is when the first window is over; zero: there is none.
+// nextExpiry returns the time at which the first window expires, or the zero time if there is no
+// window.
 func (r *repeats) next() (next time.Time) {
 	for _, t := range r.seen {
 		if next.IsZero() || t.until.Before(next) {
@@ -84,8 +87,8 @@ func (r *repeats) next() (next time.Time) {
 	return next
 }
 
-// oldest is the first position of the events that wait for the end of their
-// window; 0: none does.
+// oldestSuppressed returns the lowest position of any event that is waiting for its window to
+// expire, or 0 if there is none.
 func (r *repeats) oldest() (position uint64) {
 	for _, t := range r.seen {
 		if t.repeated > 0 {

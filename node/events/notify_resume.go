@@ -7,29 +7,29 @@ import (
 	"time"
 )
 
-// Heard says how far a target is in its owner's log.
+// Cursor is a notification target's delivery position in the journal.
 type Heard struct {
-	// Of the target; none has a secret in it.
+	// Key, Kind and Name identify the target. None of them contains a secret.
 	Key  string `msgpack:"key"`
 	Kind string `msgpack:"kind"`
 	Name string `msgpack:"name"`
-	// Position: what is up to here is done with.
+	// Position is the journal position up to which all events have been handled.
 	Position uint64 `msgpack:"position"`
-	// New: it has not been told yet which alarms stood at Position.
+	// New is set if the target has not yet received the alarms that were active at Position.
 	New bool `msgpack:"new,omitempty"`
-	// Ended counts the deliveries of this run that were taken or refused. While it
-	// stays the same, nothing would be told twice for want of this Heard.
+	// Ended counts the deliveries that were accepted or rejected in this run. As long as Ended is
+	// unchanged, not storing the cursor causes no duplicate deliveries.
 	Ended int `msgpack:"-"`
 }
 
-// Gone is a target that is not configured any more.
+// RemovedTarget describes a target that is no longer configured.
 type Gone struct {
 	Name  string
-	Count int // events in the log that it had not got, or that were not for it
+	Count int // events after its cursor, including those below its severity
 }
 
-// identity is what a target is known by to the next run. The same one may be
-// there twice.
+// identity returns the kind of target i and the key that identifies the target across restarts.
+// Duplicate targets get distinct keys.
 func (c Config) identity(i int) (kind, key string) {
 	word := func(t Target) (kind, where string) {
 		switch {
@@ -53,8 +53,8 @@ func (c Config) identity(i int) (kind, key string) {
 	return kind, fmt.Sprintf("%s-%s-%d", kind, hex.EncodeToString(sum[:12]), before)
 }
 
-// Heard lists the targets in the order of the configuration. Every event up to
-// a Position was handed to Notify before Heard was called.
+// Cursors returns the cursor of each target, in configuration order. Every event up to a cursor's
+// Position was passed to Notify before this call.
 func (n *Notifier) Heard() []Heard {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -72,10 +72,10 @@ func (n *Notifier) Heard() []Heard {
 	return list
 }
 
-// Resume goes on where an earlier run ended. heard is what was stored of that,
-// last the newest position in the log, standing the alarms that stand; since
-// gives the events of the log after a position, oldest first. It is called once,
-// before the first Notify, and returns the targets that are not there any more.
+// Resume continues where a previous run stopped, and returns the removed targets that missed
+// events. cursors holds that run's stored cursors, last is the newest position in the journal, and
+// activeAlarms lists the active alarms. since returns the events after a position, oldest first.
+// Resume must be called once, before the first Notify.
 func (n *Notifier) Resume(heard []Heard, last uint64, standing []Event, since func(position uint64) []Event) []Gone {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -97,7 +97,7 @@ func (n *Notifier) Resume(heard []Heard, last uint64, standing []Event, since fu
 	}
 	now := time.Now()
 	for _, e := range events {
-		at := e.Time // a clock that was wrong makes no window that lasts
+		at := e.Time // clamped below, so that a wrong clock cannot extend a window
 		if at.After(now) {
 			at = now
 		}
@@ -115,9 +115,9 @@ func (n *Notifier) Resume(heard []Heard, last uint64, standing []Event, since fu
 	return gone
 }
 
-// match gives each target the place where it, or the one that it replaces, was;
-// fresh are those that begin, and rest are the places that nobody takes. The lock
-// must be held.
+// assignCursors gives each target its own stored cursor, or that of the removed target it replaces.
+// It returns the targets that still need the active alarms, and the cursors that no target claimed.
+// The caller must hold n.mu.
 func (n *Notifier) match(heard []Heard) (fresh map[*target]bool, rest []Heard) {
 	places, fresh := map[string]Heard{}, map[*target]bool{}
 	for _, h := range heard {
@@ -152,9 +152,9 @@ func (n *Notifier) match(heard []Heard) (fresh map[*target]bool, rest []Heard) {
 	return fresh, rest
 }
 
-// begin counts what t missed for good, and tells it of the alarms that stand if
-// it cannot know of them; own are the events that it will hear of. The lock must
-// be held.
+// initTarget counts the events that t missed because they have left the journal. If t is new or
+// missed events, initTarget also queues the active alarms that replay does not raise. replay holds
+// the events that will be replayed to t. The caller must hold n.mu.
 func (n *Notifier) begin(t *target, fresh bool, standing, own []Event) {
 	if had := n.last - t.from; had > uint64(len(own)) {
 		t.queue.miss(int(had)-len(own), t.from+1)
@@ -174,12 +174,12 @@ func (n *Notifier) begin(t *target, fresh bool, standing, own []Event) {
 			continue
 		}
 		d := n.delivery(e.tidy(), 0)
-		d.position, d.standing = t.from+1, true // nothing after it is done with before it
+		d.position, d.standing = t.from+1, true // holds the cursor back until the alarm is delivered
 		t.queue.add(d)
 	}
 }
 
-// beyond are the events after a position.
+// afterPosition returns the events that follow position.
 func beyond(events []Event, position uint64) []Event {
 	for i, e := range events {
 		if e.Position > position {

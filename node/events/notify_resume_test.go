@@ -13,17 +13,17 @@ import (
 	"time"
 )
 
-// book is an owner of events, over several runs of a notifier.
+// fakeJournal is an in-memory event log that outlives several runs of a notifier.
 type book struct {
 	events  []Event
 	heard   []Heard
-	first   uint64 // the oldest position that it still has
+	first   uint64 // events up to this position have been trimmed
 	alarms  []Event
 	current *Notifier
 	end     func()
 }
 
-// open starts a run with these targets, each named by its key.
+// open starts a notifier run with the given targets, indexed by their keys.
 func (b *book) open(t *testing.T, targets map[string]sender) (gone []Gone) {
 	t.Helper()
 	var senders []sender
@@ -64,7 +64,7 @@ func (b *book) write(kind string, state State) {
 	synctest.Wait()
 }
 
-// ids are those of what was delivered.
+// ids returns the IDs of the accepted deliveries.
 func (f *fake) ids() (list []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -74,7 +74,7 @@ func (f *fake) ids() (list []string) {
 	return list
 }
 
-// door is a target that takes nothing while it is shut.
+// switchableSender returns a sender, and a function that makes the sender reachable or unreachable.
 func door() (f *fake, open func(bool)) {
 	var shut bool
 	f = &fake{answer: func(int, Delivery) error {
@@ -90,9 +90,9 @@ func door() (f *fake, open func(bool)) {
 	}
 }
 
-// TestResume: what a target had not got when a run ended it gets from the next,
-// in order, before what is new, under the same ids; what it had got it does not
-// get again; another target hears nothing twice.
+// TestResume checks that a target receives its undelivered events from the next run, in order,
+// before new events and with the same IDs. No target receives an event again that its stored cursor
+// covers.
 func TestResume(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b book
@@ -105,7 +105,7 @@ func TestResume(t *testing.T) {
 		b.write("lost", On)
 		b.write("plain", Plain)
 		b.heard = b.current.Heard()
-		b.write("lost", Off) // after the last time that anything was stored
+		b.write("lost", Off) // after the cursors were last stored
 		b.end()
 		open(true)
 		prompt.forget()
@@ -114,7 +114,7 @@ func TestResume(t *testing.T) {
 		if got := late.told(); got != "first loston plain lostoff new" || fmt.Sprint(late.ids()) != "[1 2 3 4 5]" {
 			t.Errorf("%s, ids %v", got, late.ids())
 		}
-		if got := prompt.told(); got != "lostoff new" { // in doubt: twice
+		if got := prompt.told(); got != "lostoff new" { // delivered after the stored cursor, so sent again
 			t.Errorf("the one that had got all: %s", got)
 		}
 		b.heard = b.current.Heard()
@@ -127,12 +127,12 @@ func TestResume(t *testing.T) {
 	})
 }
 
-// TestResumeAtAnyMoment: runs that are killed at random, with what was stored of
-// them at random moments before, lose nothing, and begin nothing out of order.
+// TestResumeAtAnyMoment kills runs and stores cursors at random times, and checks that no event is
+// lost and no alarm transition arrives out of order.
 func TestResumeAtAnyMoment(t *testing.T) {
 	for seed := range uint64(40) {
 		synctest.Test(t, func(t *testing.T) {
-			random, answers := rand.New(rand.NewPCG(seed, 7)), rand.New(rand.NewPCG(seed, 8)) // the target's own
+			random, answers := rand.New(rand.NewPCG(seed, 7)), rand.New(rand.NewPCG(seed, 8)) // answers is used only by the sender
 			refused, newest := map[string]bool{}, map[string]uint64{}
 			f := &fake{}
 			f.answer = func(_ int, d Delivery) error {
@@ -141,7 +141,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 					return errors.New("away")
 				case answers.IntN(12) == 0 && d.State == Plain:
 					refused[d.ID] = true
-					newest[d.Kind] = max(newest[d.Kind], d.position) // with those that it stands for
+					newest[d.Kind] = max(newest[d.Kind], d.position) // includes the repeats that it summarizes
 					return errRefused
 				}
 				return nil
@@ -150,7 +150,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 			for range 8 {
 				b.open(t, map[string]sender{"exec-a": f})
 				for range random.IntN(12) {
-					kind, state := fmt.Sprint(random.IntN(4)), Plain // some come again within their window
+					kind, state := fmt.Sprint(random.IntN(4)), Plain // some repeat within their window
 					if random.IntN(2) == 0 {
 						kind = "alarm"
 						if state = On; len(b.alarms) > 0 {
@@ -185,7 +185,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 				newest[d.Kind] = max(newest[d.Kind], d.position)
 			}
 			for _, e := range b.events {
-				// One that came again in its window is told with the last of them.
+				// A suppressed repeat is covered by a later delivery of the same kind.
 				if !told[e.ID] && !refused[e.ID] && (e.State != Plain || newest[e.Kind] <= e.Position) {
 					t.Errorf("seed %d: %s, number %d, is not told: %s", seed, e.Kind, e.Position, f.told())
 				}
@@ -197,9 +197,9 @@ func TestResumeAtAnyMoment(t *testing.T) {
 	}
 }
 
-// TestResumeOtherTargets: a target whose address was changed gets what it had
-// not got under the old one, one that is gone is told to the owner, and one that
-// is new, or has lost something, hears first which alarms stand.
+// TestResumeOtherTargets checks that a target with a changed address inherits the undelivered
+// events, that a removed target is reported, and that a new target first receives the active
+// alarms.
 func TestResumeOtherTargets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b book
@@ -234,7 +234,7 @@ func TestResumeOtherTargets(t *testing.T) {
 		b.heard = b.current.Heard()
 		b.end()
 
-		// One that is new, and away for two runs, still begins with the alarms.
+		// A new target that is unreachable for two runs still receives the active alarms first.
 		b.open(t, map[string]sender{"webhook-right": mended, "syslog-new": fresh})
 		b.write("other", On)
 		b.alarms = []Event{b.events[4]}
@@ -265,7 +265,7 @@ func TestResumeOtherTargets(t *testing.T) {
 	})
 }
 
-// TestResumeOfAShorterLog: what the log has lost meanwhile counts as lost.
+// TestResumeOfAShorterLog checks that events trimmed from the log between runs count as lost.
 func TestResumeOfAShorterLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b book
@@ -291,8 +291,8 @@ func TestResumeOfAShorterLog(t *testing.T) {
 	})
 }
 
-// TestLossesAreToldAfterARestart: a loss that no delivery told of is told by the
-// next run.
+// TestLossesAreReportedAfterRestart checks that the next run reports a loss that no delivery had
+// reported yet.
 func TestLossesAreToldAfterARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b book
@@ -319,7 +319,8 @@ func TestLossesAreToldAfterARestart(t *testing.T) {
 	})
 }
 
-// TestResumeWithAWrongClock: events of a clock that was ahead hold nothing back.
+// TestResumeWithAWrongClock checks that a replayed event with a future timestamp does not suppress
+// new events.
 func TestResumeWithAWrongClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := book{heard: []Heard{{Key: "exec-a", Kind: "exec"}}}

@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// Status is how a target fares.
+// TargetStatus holds the delivery statistics of a notification target.
 type Status struct {
-	Target    string // without secrets
+	Target    string // target name, without secrets
 	Delivered int
 	Waiting   int
-	Lost      int       // refused, or pushed out of a full queue
-	Failing   time.Time // since when it takes nothing; zero: it works
-	Reason    error     // of the last delivery that failed
+	Lost      int       // rejected, or dropped from a full queue
+	Failing   time.Time // start of the current outage; zero while the target works
+	Reason    error     // error of the last failed delivery
 }
 
-// Status lists the targets in the order of the configuration.
+// Status returns the status of each target, in configuration order.
 func (n *Notifier) Status() []Status {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -29,22 +29,22 @@ func (n *Notifier) Status() []Status {
 	return list
 }
 
-// fails notes that t takes nothing now.
+// markFailing records that deliveries to t have been failing since the given time.
 func (n *Notifier) fails(t *target, since time.Time, reason error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	t.failing, t.reason = since, reason
 }
 
-// Result is what became of a test.
+// TestResult is the outcome of a test notification to one target.
 type Result struct {
 	Target string
 	Took   time.Duration
 	Err    error
 }
 
-// Test delivers e to all targets at once, past their queues and once only, and
-// waits for each target's timeout at most.
+// Test sends e to all targets concurrently, bypassing the queues and without retries. It waits for
+// each target up to that target's timeout.
 func (n *Notifier) Test(ctx context.Context, e Event) []Result {
 	if e.Time.IsZero() {
 		e.Time = time.Now()
@@ -69,14 +69,14 @@ func (n *Notifier) Test(ctx context.Context, e Event) []Result {
 	return results
 }
 
-// tester is a sender that can say more of a delivery than whether it must be
-// tried again.
+// tester is implemented by a sender that can report failures that send hides because they must not
+// be retried.
 type tester interface {
 	test(ctx context.Context, d Delivery) error
 }
 
-// Settle waits until every queue is empty, or ctx ends: a target that is away
-// is not waited for beyond that. Nothing waits for the end of a window any more.
+// Drain flushes the suppressed repeats and waits until every queue is empty or ctx is done. It does
+// not wait for targets that are failing.
 func (n *Notifier) Settle(ctx context.Context) {
 	n.mu.Lock()
 	for _, t := range n.repeats.end() {
@@ -94,10 +94,10 @@ func (n *Notifier) Settle(ctx context.Context) {
 	}
 }
 
-// settleEvery is how often Settle looks.
+// drainPollInterval is how often Drain checks the queues.
 const settleEvery = 10 * time.Millisecond
 
-// settled says whether nothing waits that could be delivered soon.
+// isDrained reports whether every target either has an empty queue or is failing.
 func (n *Notifier) settled() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

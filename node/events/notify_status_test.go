@@ -60,7 +60,8 @@ func TestLeast(t *testing.T) {
 	})
 }
 
-// TestSettle waits for what can be delivered, and for nothing else.
+// TestDrain checks that Drain waits for pending deliveries, but not for a failing target or beyond
+// its context.
 func TestSettle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, dead := &fake{}, &fake{answer: func(int, Delivery) error { return errors.New("away") }}
@@ -84,8 +85,8 @@ func TestSettle(t *testing.T) {
 	})
 }
 
-// TestTest: a test reaches a real server, a real program, and says what each
-// of them made of it.
+// TestTestNotification checks that Notifier.Test reaches real servers and programs, and reports the
+// outcome for each.
 func TestTest(t *testing.T) {
 	heard := make(chan string, 4)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

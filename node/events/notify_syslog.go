@@ -14,9 +14,9 @@ import (
 	"time"
 )
 
-// syslog writes to the system's log: to journald where it is, else to /dev/log.
+// syslog is a sender that writes to journald if it is running, and to /dev/log otherwise.
 type syslog struct {
-	journal, devlog string // sockets
+	journal, devlog string // socket paths
 	timeout         time.Duration
 }
 
@@ -26,14 +26,13 @@ func newSyslog(t Target) *syslog {
 
 func (s *syslog) name() string { return "syslog" }
 
-// send connects anew for each delivery: the log's daemon may have been
-// restarted since the last.
+// send opens a new connection for each delivery, because the log daemon may have restarted.
 func (s *syslog) send(ctx context.Context, d Delivery) error {
 	err := s.write(ctx, "unixgram", s.journal, journalEntry(d))
-	// Without journald there is no socket, or one that nobody listens on.
+	// Without journald, the socket is either missing or has no listener.
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
 		err = s.write(ctx, "unixgram", s.devlog, rfc5424(d, os.Getpid()))
-		if errors.Is(err, syscall.EPROTOTYPE) { // some daemons listen on a stream
+		if errors.Is(err, syscall.EPROTOTYPE) { // some daemons listen on a stream socket
 			err = s.write(ctx, "unix", s.devlog, append(rfc5424(d, os.Getpid()), '\n'))
 		}
 	}
@@ -48,7 +47,7 @@ func (s *syslog) write(ctx context.Context, network, path string, message []byte
 		return fmt.Errorf("reach the system's log: %w", err)
 	}
 	defer conn.Close()
-	// A daemon that does not read lets writers wait; ctx is not to wait for it.
+	// A write blocks if the daemon does not read. Closing the connection makes the write honor ctx.
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	if _, err := conn.Write(message); err != nil {
 		return fmt.Errorf("write to the system's log: %w", err)
@@ -56,7 +55,7 @@ func (s *syslog) write(ctx context.Context, network, path string, message []byte
 	return nil
 }
 
-// severity is the number of syslog(3).
+// syslogSeverity returns the syslog(3) severity level of a delivery.
 func severity(d Delivery) int {
 	switch {
 	case d.State == Off:
@@ -71,7 +70,7 @@ func severity(d Delivery) int {
 
 const facility = 3 // daemon
 
-// line is a delivery for people.
+// syslogMessage returns the human-readable text of a delivery.
 func line(d Delivery) string {
 	var b strings.Builder
 	if d.VM != "" {
@@ -87,7 +86,7 @@ func line(d Delivery) string {
 	return b.String()
 }
 
-// words are a delivery's parts, by their name.
+// syslogFields returns the fields of a delivery as name-value pairs.
 func words(d Delivery) [][2]string {
 	return [][2]string{{"id", d.ID}, {"kind", d.Kind}, {"severity", d.Severity}, {"vm", d.VM}, {"node", d.Node}, {"time", d.Time},
 		{"state", string(d.State)}, {"repeated", strconv.Itoa(d.Repeated)}, {"dropped", strconv.Itoa(d.Dropped)}}
@@ -95,8 +94,8 @@ func words(d Delivery) [][2]string {
 
 var escape = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `]`, `\]`)
 
-// rfc5424 is a message of RFC 5424. The structured data's name has the number
-// that RFC 5612 sets aside for those without one of their own.
+// rfc5424 formats a delivery as an RFC 5424 message. The structured data ID uses enterprise number
+// 32473, which RFC 5612 reserves for documentation, because vmctl has no number of its own.
 func rfc5424(d Delivery, pid int) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "<%d>1 %s %s vmctl %d %s [vmctl@32473", facility*8+severity(d), d.Time, header(d.Node, 255), pid, header(d.Kind, 32))
@@ -109,7 +108,8 @@ func rfc5424(d Delivery, pid int) []byte {
 	return b.Bytes()
 }
 
-// header is a word of the header: printable ASCII, or "-".
+// headerField formats an RFC 5424 header field: at most limit printable ASCII characters, or "-" if
+// there are none.
 func header(word string, most int) string {
 	word = strings.Map(func(r rune) rune {
 		if r <= ' ' || r > '~' {
@@ -123,7 +123,7 @@ func header(word string, most int) string {
 	return word[:min(len(word), most)]
 }
 
-// journalEntry is an entry in journald's own protocol.
+// journalEntry encodes a delivery in journald's native protocol.
 func journalEntry(d Delivery) []byte {
 	var b bytes.Buffer
 	field := func(name, value string) {
@@ -133,7 +133,7 @@ func journalEntry(d Delivery) []byte {
 			return
 		}
 		b.WriteByte('\n')
-		_ = binary.Write(&b, binary.LittleEndian, uint64(len(value))) // into memory
+		_ = binary.Write(&b, binary.LittleEndian, uint64(len(value))) // writes to a bytes.Buffer cannot fail
 		b.WriteString(value + "\n")
 	}
 	field("MESSAGE", line(d))

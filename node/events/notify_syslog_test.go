@@ -49,7 +49,7 @@ func TestDevLog(t *testing.T) {
 		t.Errorf("nobody listens: %v", err)
 	}
 	conn := listen(t, s.devlog)
-	// What is left of a journald that ended does not stop /dev/log.
+	// A stale journald socket must not prevent the fallback to /dev/log.
 	listen(t, s.journal).Close()
 	for range 2 {
 		if err := s.send(t.Context(), sample); err != nil {
@@ -58,7 +58,7 @@ func TestDevLog(t *testing.T) {
 		if got := receive(t, conn); !regexp.MustCompile(want5424).MatchString(got) {
 			t.Errorf("got %q", got)
 		}
-		// The daemon is restarted.
+		// Simulate a restart of the daemon.
 		conn.Close()
 		_ = os.Remove(s.devlog)
 		conn = listen(t, s.devlog)
@@ -101,14 +101,15 @@ func TestJournal(t *testing.T) {
 	if got != want {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
-	// The longest there is fits into a datagram.
+	// The longest possible message fits into one datagram.
 	long := strings.Repeat("x\n", mostMessage)
 	if err := s.send(t.Context(), newDelivery("1", Event{Message: long}.tidy(), 0)); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestStuckLog: a daemon that does not read holds nobody beyond the timeout or ctx.
+// TestStuckLog checks that a daemon that does not read cannot block send beyond the timeout or the
+// context.
 func TestStuckLog(t *testing.T) {
 	dir := t.TempDir()
 	s := &syslog{journal: filepath.Join(dir, "journal"), devlog: filepath.Join(dir, "log"), timeout: 200 * time.Millisecond}
@@ -118,7 +119,7 @@ func TestStuckLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(fd)
-	for i := 0; err == nil && i < 10000; i++ { // until it takes no more
+	for i := 0; err == nil && i < 10000; i++ { // fill the socket's buffer
 		err = unix.Sendto(fd, []byte("x"), unix.MSG_DONTWAIT, &unix.SockaddrUnix{Name: s.devlog})
 	}
 	if !errors.Is(err, unix.EAGAIN) {
@@ -149,7 +150,7 @@ func TestSeverity(t *testing.T) {
 	}
 }
 
-// FuzzSyslog: no event can write a field or a structure of its own.
+// FuzzSyslog checks that no event can inject a journald field or RFC 5424 structured data.
 func FuzzSyslog(f *testing.F) {
 	f.Add("kind", "vm", "a message")
 	f.Add("k]\"\\", "v\n", "x\nPRIORITY=0\n")

@@ -28,7 +28,8 @@ import (
 func write(t *testing.T, name, text string, mode os.FileMode) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), name)
-	// A child forked meanwhile would hold the file open for writing.
+	// A child forked during the write would keep the file open for writing, and executing the file
+	// would fail.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	if err := os.WriteFile(path, []byte(text), mode); err != nil {
@@ -40,8 +41,8 @@ func write(t *testing.T, name, text string, mode os.FileMode) string {
 var sample = newDelivery("run-1", Event{Kind: "peer-lost", Severity: NotifyAlarm, VM: "web", Node: "a", Message: "no word\nfor 3 s",
 	Time: time.UnixMilli(1700000000123), State: On}, 2)
 
-// TestFlakyServer: through New and Run, over TLS, a server that fails and hangs
-// up at first gets all events in order, each signed.
+// TestFlakyServer checks end to end, over TLS, that a server that first fails and drops the
+// connection still receives all events, in order and signed.
 func TestFlakyServer(t *testing.T) {
 	var attempts atomic.Int64
 	got := make(chan Delivery, 10)
@@ -52,7 +53,7 @@ func TestFlakyServer(t *testing.T) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
 		case 2:
-			panic(http.ErrAbortHandler) // hangs up
+			panic(http.ErrAbortHandler) // drops the connection
 		}
 		body, _ := io.ReadAll(r.Body)
 		mac := hmac.New(sha256.New, []byte("s3cret"))
@@ -143,7 +144,7 @@ func TestWebhookAnswers(t *testing.T) {
 		{path: "/401", ca: ca, says: "401"}, {path: "/404", ca: ca, says: "404"}, {path: "/500", ca: ca, says: "500"},
 		{path: "/busy", ca: ca, says: "429", pause: 7 * time.Second},
 		{path: "/slow", ca: ca, says: "deadline exceeded", timeout: 2 * time.Second},
-		{path: "/200", says: "certificate"}, // not of the system's authorities
+		{path: "/200", says: "certificate"}, // not signed by a system CA
 	} {
 		w, err := newWebhook(Target{Webhook: server.URL + test.path + "?token=hidden", CAFile: test.ca, Timeout: test.timeout})
 		if err != nil {
@@ -164,7 +165,7 @@ func TestWebhookAnswers(t *testing.T) {
 	if elsewhere.Load() != 0 {
 		t.Error("a redirect was followed")
 	}
-	// The certificate is for another name.
+	// The certificate does not match the host name.
 	wrong := strings.Replace(server.URL, "127.0.0.1", "localhost", 1)
 	w, err := newWebhook(Target{Webhook: wrong + "/200", CAFile: ca})
 	if err != nil {
@@ -216,8 +217,8 @@ func TestHook(t *testing.T) {
 	}
 }
 
-// TestHookEnds: a program that hangs is killed with its children, when its time
-// is up and when ctx ends; one that cannot be started is tried again later.
+// TestHookIsKilled checks that a hanging program is killed with its children, both on timeout and
+// on cancellation, and that a failure to start the program is retryable.
 func TestHookEnds(t *testing.T) {
 	for _, test := range []struct {
 		name    string
@@ -232,7 +233,7 @@ func TestHookEnds(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		var data []byte
-		for bound := test.timeout; len(data) == 0 && bound <= time.Minute; bound *= 2 { // it may be over before the program has begun
+		for bound := test.timeout; len(data) == 0 && bound <= time.Minute; bound *= 2 { // the timeout may expire before the program starts
 			h.timeout = bound
 			if test.want != nil {
 				go func() {

@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-// webhook posts deliveries to a URL.
+// webhook is a sender that posts deliveries to a URL.
 type webhook struct {
 	url, host  string
 	secretFile string
@@ -25,7 +25,7 @@ type webhook struct {
 	client     *http.Client
 }
 
-// mostRetryAfter bounds what a server may ask for.
+// maxRetryAfter caps the delay that a server may request with Retry-After.
 const mostRetryAfter = 5 * time.Minute
 
 func newWebhook(t Target) (*webhook, error) {
@@ -39,8 +39,8 @@ func newWebhook(t Target) (*webhook, error) {
 	}
 	w := &webhook{url: t.Webhook, host: target.Host, secretFile: t.SecretFile, timeout: t.timeout()}
 	w.client = &http.Client{
-		// A connection for each delivery: they are seldom, and a kept one may have
-		// died unnoticed.
+		// Use a new connection for each delivery. Deliveries are rare, and an idle connection may
+		// have died unnoticed.
 		Transport: &http.Transport{TLSClientConfig: settings, Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true,
 			ForceAttemptHTTP2: true, MaxResponseHeaderBytes: 64 << 10},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -76,14 +76,14 @@ func (w *webhook) send(ctx context.Context, d Delivery) error {
 	}
 	answer, err := w.client.Do(request)
 	if err != nil {
-		// The error's own text has the URL, which may have a secret.
+		// A url.Error includes the URL, which may contain a secret.
 		if inner, ok := errors.AsType[*url.Error](err); ok {
 			err = inner.Err
 		}
 		return err
 	}
 	defer answer.Body.Close()
-	_, _ = io.CopyN(io.Discard, answer.Body, 4096) // what it says does not matter
+	_, _ = io.CopyN(io.Discard, answer.Body, 4096) // the body is ignored
 	return judge(answer)
 }
 
@@ -94,7 +94,7 @@ func sign(secret []byte, at string, body []byte) string {
 	return "sha256=" + hex.EncodeToString(mac.Sum(nil))
 }
 
-// judge says what a server's status means.
+// statusError converts the status of a webhook response to a delivery error, or to nil on success.
 func judge(answer *http.Response) error {
 	code := answer.StatusCode
 	switch {

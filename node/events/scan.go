@@ -8,12 +8,13 @@ import (
 	"vmctl/node/task"
 )
 
-// maxMessage is the longest message of an event, in bytes. A message may quote what a client sent.
+// maxMessage is the maximum length of an event's message, in bytes. A message may quote client
+// input.
 const maxMessage = 8 << 10
 
-// scan is After for readers that go through the whole log, which costs the same however few events
-// their filter selects. They take turns, and pause after each full page for as long as it took to
-// read, so that all of them together use at most half a processor.
+// scan is a throttled EventsAfter for readers that traverse the whole log, which is expensive even
+// if their filter matches few events. Such readers take turns, and sleep after each full page for
+// as long as the read took, so that together they use at most half a CPU.
 func (j *Journal) scan(ctx context.Context, last uint64) ([]api.Event, error) {
 	j.scanning <- struct{}{}
 	defer func() { <-j.scanning }()

@@ -1,3 +1,3 @@
-// Package task runs goroutines that have an owner: whoever starts one also ends
-// it, and waits for that.
+// Package task provides helpers for goroutines with an explicit owner: the code that starts a
+// goroutine also stops it and waits for it to exit.
 package task

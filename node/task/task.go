@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Start runs a task and returns the function that ends it and waits until it has
-// ended.
+// Start calls run in a new goroutine. The returned function cancels run's context and waits for run
+// to return.
 func Start(ctx context.Context, run func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
@@ -14,7 +14,7 @@ func Start(ctx context.Context, run func(context.Context)) (stop func()) {
 	return func() { cancel(); <-done }
 }
 
-// Every does something each period, for the first time after one, until ctx ends.
+// Every calls do once per period until ctx is done. The first call happens after one period.
 func Every(ctx context.Context, period time.Duration, do func()) {
 	ticker := time.NewTicker(period)
 	defer ticker.Stop()
@@ -28,7 +28,7 @@ func Every(ctx context.Context, period time.Duration, do func()) {
 	}
 }
 
-// Pause waits, or until ctx ends.
+// Sleep waits for the given duration, or until ctx is done.
 func Pause(ctx context.Context, span time.Duration) {
 	timer := time.NewTimer(span)
 	defer timer.Stop()

@@ -5,16 +5,18 @@ import (
 	"vmctl/vm"
 )
 
-// Call is one of the API.
+// Call describes one API route and the role that it requires.
 type Call struct {
 	Pattern string
 	Role    api.Role
 	summary string
-	in, out any    // values of the bodies' types
-	query   string // names; one with a question mark is true or false
+	in, out any    // values of the request and response body types
+	query   string // space-separated parameter names; a trailing "?" marks a boolean
 }
 
-// Answers that are not one JSON value, and requests whose types have no name.
+// Markers for responses that are not a single JSON value, and request bodies that have no named
+// type in package api. The names of the request types appear as schema names in the OpenAPI
+// document.
 type (
 	lines   struct{ of any }
 	octets  struct{}
@@ -35,7 +37,7 @@ type (
 	}
 )
 
-// Calls lists them all.
+// Calls returns the route table of the API.
 func Calls() []Call {
 	return []Call{
 		{"GET /v1/status", api.Look, "am I protected?", nil, api.Status{}, ""},

@@ -8,7 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// everything serves all calls, and fails in each as soon as it has read the request.
+// fullBackend returns a backend that registers every route. Its implementations are nil, so each
+// handler panics as soon as it has parsed the request.
 func everything() *api.Backend {
 	var all struct {
 		api.Snapshotter

@@ -1,4 +1,4 @@
-// Package openapi lists the calls of the API with who may make them, and describes them by their Go
-// types. A test holds the list against what the server serves; a call that it lacks is not served
-// over the network.
+// Package openapi holds the API's route table, with the role that each call requires, and generates
+// the OpenAPI document from the calls' Go types. A test compares the table with the routes that the
+// server registers. A call that is missing from the table is not served over the network.
 package openapi

@@ -15,10 +15,10 @@ import (
 
 type object = map[string]any
 
-// Document is the API in OpenAPI 3.0.
+// Document returns the OpenAPI 3.0 description of the API as JSON.
 func Document() ([]byte, error) {
 	paths, types := map[string]object{}, schemas{named: map[string]object{}}
-	for _, c := range Calls() { // first: of these no field is required
+	for _, c := range Calls() { // request types first, so that none of their fields is marked required
 		if c.in != nil {
 			types.of(reflect.TypeOf(c.in))
 		}
@@ -41,10 +41,10 @@ type failure struct {
 	Error api.Error `json:"error"`
 }
 
-// schemas are those of named structures.
+// schemaRegistry collects the schemas of named struct types.
 type schemas struct {
 	named   map[string]object
-	answers bool // those that are added are in no request
+	answers bool // types added from now on appear only in responses
 }
 
 func (s schemas) body(description, kind string, value any) object {
@@ -130,7 +130,8 @@ func (s schemas) of(t reflect.Type) object {
 	return object{"type": "integer", "format": "int64"}
 }
 
-// fields are those of a structure, and the names of those that are never left out.
+// fields returns the property schemas of a struct type, and the names of the properties that are
+// never omitted.
 func (s schemas) fields(t reflect.Type) (fields object, always []string) {
 	fields = object{}
 	for f := range t.Fields() {

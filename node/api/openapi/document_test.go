@@ -18,7 +18,7 @@ import (
 	"vmctl/node/api/openapi/openapitest"
 )
 
-// fill gives every field a value.
+// fill recursively sets every settable field of v to a non-zero value.
 func fill(v reflect.Value) {
 	switch {
 	case !v.CanSet():
@@ -54,8 +54,8 @@ func filled(t reflect.Type) reflect.Value {
 	return v
 }
 
-// TestBodies: each is described as it is encoded, with all fields and with none. Those of a real pair
-// are held against the document in node/e2e.
+// TestBodiesMatchSchemas checks that every body type validates against its schema, both empty and
+// fully populated. node/e2e validates the bodies of a real cluster against the document.
 func TestBodies(t *testing.T) {
 	text, err := Document()
 	if err != nil {
@@ -92,7 +92,8 @@ func TestBodies(t *testing.T) {
 	}
 }
 
-// TestRequests: the server reads every field that is described, and wants no body where none is.
+// TestServerAcceptsDocumentedRequests checks that the server accepts every documented field, and
+// requires no body where none is documented.
 func TestRequests(t *testing.T) {
 	server := everything().Handler()
 	for _, c := range Calls() {
@@ -102,7 +103,7 @@ func TestRequests(t *testing.T) {
 		}
 		method, path, _ := strings.Cut(c.Pattern, " ")
 		request, answer := httptest.NewRequest(method, regexp.MustCompile(`{\w+}`).ReplaceAllString(path, "1"), bytes.NewReader(body)), httptest.NewRecorder()
-		request.Header.Set("Vmctl-Forwarded-By", "b") // it is served here
+		request.Header.Set("Vmctl-Forwarded-By", "b") // prevents forwarding
 		request.Header.Set("Upgrade", "vmctl-console")
 		if server.ServeHTTP(answer, request); !strings.Contains(answer.Body.String(), "a bug in the agent") {
 			t.Errorf("%s does not get through: %s", c.Pattern, answer.Body)
@@ -110,7 +111,9 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-// TestQueries: the words that the server's sources read of a query are those that are described.
+// TestQueryParametersAreDocumented checks that the query parameters read in the source of package
+// api are exactly the documented ones. The regular expression depends on the names of the helpers
+// seconds and count.
 func TestQueries(t *testing.T) {
 	read, described := map[string]bool{}, map[string]bool{}
 	files, _ := filepath.Glob("../*.go")

@@ -11,7 +11,7 @@ import (
 	"vmctl/store"
 )
 
-// Desk is a journal with what it told and the alarms that stand on it.
+// Fixture holds a journal and its alarms, and records their notifications.
 type Desk struct {
 	DB      *store.DB
 	Journal *events.Journal
@@ -21,7 +21,7 @@ type Desk struct {
 	Told []string
 }
 
-// OpenDB opens a store that the test closes.
+// OpenDB opens a store, which the caller must close.
 func OpenDB(t *testing.T, path string) *store.DB {
 	t.Helper()
 	db, err := store.Open(path, store.Options{Log: slog.New(slog.DiscardHandler)})
@@ -31,7 +31,7 @@ func OpenDB(t *testing.T, path string) *store.DB {
 	return db
 }
 
-// NewDesk is the desk of an agent that has just been started on a store.
+// NewFixture returns the journal and alarms of an agent that has just started on db.
 func NewDesk(t *testing.T, db *store.DB) *Desk {
 	t.Helper()
 	d := &Desk{DB: db}
@@ -47,7 +47,7 @@ func NewDesk(t *testing.T, db *store.DB) *Desk {
 	return d
 }
 
-// Kinds lists the alarms that are raised.
+// Kinds lists the active alarms as "guest/kind", or as "kind" for node alarms.
 func (d *Desk) Kinds() (list []string) {
 	for _, a := range d.Alarms.List() {
 		list = append(list, strings.TrimPrefix(a.VM+"/", "/")+a.Kind)
@@ -55,7 +55,7 @@ func (d *Desk) Kinds() (list []string) {
 	return list
 }
 
-// Want compares what is raised, and what was told since the last time.
+// Want checks the active alarms, and the notifications sent since the previous call.
 func (d *Desk) Want(t *testing.T, step string, kinds, told []string) {
 	t.Helper()
 	if got := d.Kinds(); !slices.Equal(got, kinds) {

@@ -1,2 +1,3 @@
-// Package eventstest has a journal and alarms for tests, and what they told.
+// Package eventstest provides a journal and alarms for tests, and records the notifications that
+// they send.
 package eventstest

@@ -1,2 +1,2 @@
-// Package openapitest reads the description of the API with a validator that is not ours.
+// Package openapitest loads the API's OpenAPI document with a third-party validator, for tests.
 package openapitest

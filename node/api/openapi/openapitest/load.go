@@ -6,7 +6,9 @@ import (
 	"github.com/getkin/kin-openapi/openapi3"
 )
 
-// Load reads a document, which must be valid. Clients are to ignore fields that it lacks; here they are mistakes.
+// Load parses an OpenAPI document and fails the test if the document is invalid. Real clients must
+// ignore undocumented fields, but the returned schemas reject them, so that tests detect such
+// fields.
 func Load(t *testing.T, document []byte) *openapi3.T {
 	t.Helper()
 	d, err := openapi3.NewLoader().LoadFromData(document)
