@@ -7,8 +7,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestAddressTaken: two guests of a pair do not get one MAC address by mistake, whichever
-// host they are on.
+// TestDuplicateMACIsRefused checks that two guests of a cluster cannot share a MAC address without
+// --force, whichever nodes they are on.
 func TestAddressTaken(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)

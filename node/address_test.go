@@ -8,8 +8,7 @@ import (
 	"vmctl/node/api"
 )
 
-// TestAddressMayChange: a host that gets another address is found there, without a
-// word of its user's to the peer.
+// TestPeerAddressChange checks that a node finds its peer at a new address without user action.
 func TestAddressMayChange(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -20,7 +19,7 @@ func TestAddressMayChange(t *testing.T) {
 		cluster, err := a.Cluster(t.Context())
 		return err == nil && cluster.Members[1].Addr == b.addr && cluster.Members[1].Reachable
 	})
-	a.stop() // it finds b by what it has stored
+	a.stop() // a must then find b from its stored state
 	a = nodeRun(t, a.config)
 	eventually(t, "the peer to be heard after a restart", func() bool {
 		cluster, err := a.Cluster(t.Context())
@@ -28,8 +27,8 @@ func TestAddressMayChange(t *testing.T) {
 	})
 }
 
-// TestBothAddressesChange: two hosts that move to another network at once find each other
-// when one of them is told where the other is.
+// TestBothAddressesChange checks that two nodes whose addresses change together reconnect once one
+// is given the other's address.
 func TestBothAddressesChange(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -49,8 +48,8 @@ func TestBothAddressesChange(t *testing.T) {
 	}
 }
 
-// TestGuestsDoNotNeedTheListener: an agent of a cluster whose address cannot be had
-// runs, says so, and listens when it can.
+// TestAgentStartsWithoutPeerListener checks that a cluster member that cannot bind its address
+// still starts, raises an alarm, and listens as soon as it can.
 func TestGuestsDoNotNeedTheListener(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -72,8 +71,8 @@ func TestGuestsDoNotNeedTheListener(t *testing.T) {
 	})
 }
 
-// TestNameOfLoopback: the name that is given to listen at leads to this host only, as a
-// host's own does on Debian.
+// TestListenNameResolvesToLoopback checks that an alarm is raised if the listen name resolves to a
+// loopback address, as a host's own name does on Debian.
 func TestNameOfLoopback(t *testing.T) {
 	t.Parallel()
 	config := dirs(t, "a")
@@ -90,8 +89,7 @@ func TestNameOfLoopback(t *testing.T) {
 	eventually(t, "the alarm to end", func() bool { return !slices.Contains(a.alarms(t), "peer-listener") })
 }
 
-// TestRenamedHost: the name of a node is what it was made with, whatever its host is
-// called.
+// TestRenamedHost checks that a node keeps its original name regardless of the host name.
 func TestRenamedHost(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -104,8 +102,8 @@ func TestRenamedHost(t *testing.T) {
 	}
 }
 
-// TestHostsOfOneImage: two hosts that were installed from one image have one name at first.
-// One of them takes another, and keeps it from then on.
+// TestClonedHostsWithSameName checks that a host cloned from its peer's image can take a new node
+// name before it joins, but not afterwards.
 func TestHostsOfOneImage(t *testing.T) {
 	t.Parallel()
 	a, b := startAgent(t, "debian"), startAgent(t, "debian")

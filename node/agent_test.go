@@ -18,7 +18,7 @@ import (
 	"vmctl/node/api"
 )
 
-// agent is a node of a test, run in this process.
+// agent is a node that runs in the test process.
 type agent struct {
 	*api.Client
 	config node.Config
@@ -26,7 +26,7 @@ type agent struct {
 	stop   func()
 }
 
-// freeAddr is an address of this host that nobody listens on.
+// freeAddr returns an unused loopback address.
 func freeAddr(t testing.TB) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -37,8 +37,8 @@ func freeAddr(t testing.TB) string {
 	return listener.Addr().String()
 }
 
-// dirs makes a config with directories of its own; their paths are short, for
-// sockets lie in them.
+// newConfig returns a config with temporary directories. Their paths are short because they contain
+// sockets.
 func dirs(t *testing.T, name string) node.Config {
 	t.Helper()
 	root, err := os.MkdirTemp("", "n")
@@ -61,13 +61,13 @@ func startAgent(t *testing.T, name string) *agent {
 	return nodeRun(t, dirs(t, name))
 }
 
-// nodeRun starts an agent and returns once it serves.
+// runAgent starts an agent and returns once it is ready.
 func nodeRun(t *testing.T, config node.Config) *agent {
 	t.Helper()
 	return runBy(t, config, func(ctx context.Context, ready func(*node.Node)) error { return node.Run(ctx, config, ready) })
 }
 
-// runBy is run with another way to start an agent of that configuration.
+// runAgentWith is like runAgent, but starts the agent with the given function.
 func runBy(t *testing.T, config node.Config, start func(context.Context, func(*node.Node)) error) *agent {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -101,7 +101,7 @@ func runBy(t *testing.T, config node.Config, start func(context.Context, func(*n
 	return a
 }
 
-// refusedStart is the error with which an agent does not start.
+// startError returns the error of an agent that is expected not to start.
 func refusedStart(t *testing.T, config node.Config) *api.Error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -113,7 +113,7 @@ func refusedStart(t *testing.T, config node.Config) *api.Error {
 	return api.AsError(err)
 }
 
-// pair makes a cluster of two agents that hear each other.
+// startPair starts a cluster of two connected agents.
 func pair(t *testing.T) (a, b *agent) {
 	t.Helper()
 	a, b = startAgent(t, "a"), startAgent(t, "b")
@@ -121,7 +121,7 @@ func pair(t *testing.T) (a, b *agent) {
 	return a, b
 }
 
-// join makes a cluster of two agents that hear each other.
+// join forms a cluster of two agents and waits until they are connected.
 func join(t *testing.T, a, b *agent) {
 	t.Helper()
 	if _, err := a.Init(t.Context(), "shop"); err != nil {
@@ -147,8 +147,8 @@ func (a *agent) token(t *testing.T) string {
 	return token.Token
 }
 
-// files lists what is in the agent's directories, without its database and
-// sockets.
+// files lists the files and guest directories in the agent's directories, except for its databases,
+// API socket and directory record.
 func (a *agent) files(t *testing.T) (list []string) {
 	t.Helper()
 	for _, dir := range []string{a.config.StateDir, a.config.RuntimeDir, a.config.RAMDir} {
@@ -156,7 +156,7 @@ func (a *agent) files(t *testing.T) (list []string) {
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil
 			}
-			history := strings.Contains(path, "history.db") // made under another name, while the agent serves already
+			history := strings.Contains(path, "history.db") // created under a temporary name after the agent is ready
 			if err == nil && !entry.IsDir() && !history && !slices.Contains([]string{"vmctl.db", "vmctl.sock", "directories.json"}, entry.Name()) {
 				list = append(list, path)
 			}
@@ -173,7 +173,7 @@ func (a *agent) files(t *testing.T) (list []string) {
 	return append(list, guests...)
 }
 
-// eventually waits for something that other goroutines bring about.
+// eventually polls until test returns true, and fails the test after 15 seconds.
 func eventually(t *testing.T, what string, test func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(15 * time.Second); !test(); time.Sleep(10 * time.Millisecond) {
@@ -183,7 +183,7 @@ func eventually(t *testing.T, what string, test func() bool) {
 	}
 }
 
-// want checks the class of a failure and what it says, hint included.
+// wantError checks that err has the given code and that its message or hint contains substr.
 func want(t *testing.T, what string, err error, code api.Code, say string) {
 	t.Helper()
 	if err == nil {

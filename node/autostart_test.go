@@ -11,8 +11,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestAutostart: guests start with their host, in order, also those that their user has
-// stopped. A start of the agent alone is none of the host.
+// TestAutostart checks that autostart guests start in dependency order when the host boots, even if
+// a user had stopped them. A restart of the agent alone starts nothing.
 func TestAutostart(t *testing.T) {
 	t.Parallel()
 	config := dirs(t, "a")
@@ -21,7 +21,7 @@ func TestAutostart(t *testing.T) {
 	a.make(t, "{name: db, memory: 64M, autostart: true}")
 	a.make(t, "{name: app, memory: 64M, autostart: true, recovery: {after: [db], priority: 9}}")
 	a.make(t, "{name: other, memory: 64M}")
-	defer func() { // while the last agent runs
+	defer func() { // runs before the last agent is stopped
 		for _, name := range []string{"app", "db", "other"} {
 			_ = a.Remove(context.Background(), name, true)
 		}

@@ -11,21 +11,21 @@ import (
 )
 
 const (
-	// alarmNetwork stands while a card of a running guest is on no bridge.
+	// alarmNetworkLost is active while a NIC of a running guest is not attached to its bridge.
 	alarmNetwork = "network-lost"
 	bridgesEvery = 2 * time.Second
 )
 
-// keepOnBridges puts cards on their bridges again until ctx ends: a restart of the
-// host's network makes bridges anew, and forgets what was on them. So it does for
-// guests that wait here to be taken over, which would have no network then.
+// watchBridges reattaches NICs to their bridges until ctx is done. Restarting the host's network
+// recreates the bridges without their ports. Standby guests are reattached too, since they would
+// otherwise have no network after a failover.
 func (n *Node) keepOnBridges(ctx context.Context) {
 	task.Every(ctx, bridgesEvery, func() {
 		for _, g := range n.guests.List() {
 			now := g.Now()
 			if !now.Running() && (now.Mine() || now.Standby.State != api.StandbyReady) {
 				n.alarms.Set(alarmNetwork, g.Name(), false, "")
-				continue // one that starts here joins by itself
+				continue // a guest attaches its NICs when it starts
 			}
 			bridges, err := n.platform.Rejoin(now.Record.Spec)
 			if len(bridges) > 0 {

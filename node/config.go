@@ -21,64 +21,68 @@ import (
 	"vmctl/vm/parse"
 )
 
-// Config is how an agent was started. The YAML file has the words of the flags.
+// Config holds the agent's settings. The YAML keys match the flag names.
 type Config struct {
 	Name       string `yaml:"name"`
 	StateDir   string `yaml:"state-dir"`
 	RuntimeDir string `yaml:"runtime-dir"`
-	RAMDir     string `yaml:"ram-dir"`   // tmpfs that holds guests' memory
-	Listen     string `yaml:"listen"`    // for the peer; empty: no cluster possible
-	Advertise  string `yaml:"advertise"` // the address told to the peer, if not Listen
+	RAMDir     string `yaml:"ram-dir"`   // tmpfs that holds guest RAM
+	Listen     string `yaml:"listen"`    // address for peer connections; empty disables clustering
+	Advertise  string `yaml:"advertise"` // address advertised to the peer; defaults to Listen
 	Accel      string `yaml:"accel"`
-	// DirtyTracking is auto, uffd-sync or hashing; empty: auto.
+	// DirtyTracking is auto (the default), uffd-sync or hashing.
 	DirtyTracking string `yaml:"dirty-tracking"`
-	// Fence switches the other node off; nil: this node has no device for that.
+	// Fence is the device that powers off the peer, or nil if this node has none.
 	Fence    *cluster.Device `yaml:"fence"`
-	Watchdog string          `yaml:"watchdog"` // device that resets this host; empty: never
-	// GuestMemory bounds what guests and replicas may take, such as 6G; empty: all
-	// that the host has.
+	Watchdog string          `yaml:"watchdog"` // device that resets this host; empty disables it
+	// GuestMemory limits the total memory of guests and replicas, for example 6G. The default is
+	// all of the host's memory.
 	GuestMemory string `yaml:"guest-memory"`
-	// MemoryReserve is left free of the host's memory, see headroom.Budget; empty: a twentieth.
+	// MemoryReserve is the amount of host memory to leave free; see [host.Budget]. The default is
+	// 5%.
 	MemoryReserve string `yaml:"memory-reserve"`
 
-	// Jail has each guest's QEMU confined; nil: yes. It sees JailPaths beside the system's programs.
+	// Jail runs each guest's QEMU in a sandbox; nil means true. JailPaths are visible in the
+	// sandbox in addition to the system's programs.
 	Jail      *bool    `yaml:"jail"`
 	JailPaths []string `yaml:"jail-paths"`
 
-	Notify events.Config `yaml:"notify"` // who hears of events and alarms
+	Notify events.Config `yaml:"notify"` // notification targets for events and alarms
 
-	// Metrics is where a Prometheus server asks: an address, or the path of a socket; empty: nowhere.
+	// Metrics is the address or Unix socket path of the Prometheus endpoint. Empty disables the
+	// endpoint.
 	Metrics string `yaml:"metrics"`
 
-	// Thresholds are what is too much for a host or a guest.
+	// Thresholds are the host and guest load levels that raise alarms.
 	Thresholds metrics.Thresholds `yaml:"thresholds"`
 
-	ownTmpfs bool // nobody has chosen RAMDir
+	ownTmpfs bool // RAMDir was not configured
 
-	Verbose bool `yaml:"verbose"` // log more; whoever makes Log sees to it
+	Verbose bool `yaml:"verbose"` // applied by the caller that creates Log
 
-	// ShutdownTimeout bounds how long guests are handed over or stopped when the
-	// node is shut down; 0: two minutes.
+	// ShutdownTimeout limits the time spent switching over or stopping guests when the node shuts
+	// down. Zero means two minutes.
 	ShutdownTimeout time.Duration `yaml:"shutdown-timeout"`
 
-	// Disks that a former owner wrote last are kept when it becomes a standby:
-	// the newest KeptCopies of a guest (a number, or all; empty: 2), and any for
-	// KeptFor (0: a week).
+	// KeptCopies and KeptFor set the retention of diverged disks, which a former owner sets aside
+	// when it becomes a standby. KeptCopies is how many of a guest's newest copies are retained (a
+	// number or "all"; default 2). KeptFor is the minimum retention of the other copies. Zero means
+	// one week, and then applies only to copies with acknowledged writes that the new owner lacks.
 	KeptCopies string        `yaml:"kept-copies"`
 	KeptFor    time.Duration `yaml:"kept-for"`
 
-	// Mistake says why the agent runs with other settings than its config file's, or
-	// without a part of them; empty: it does not.
+	// ConfigError explains why the agent ignores all or part of its config file. It is empty if the
+	// file is fully in effect.
 	Mistake string       `yaml:"-"`
 	Version string       `yaml:"-"`
 	Log     *slog.Logger `yaml:"-"`
-	Host    HostPower    `yaml:"-"` // nil: this host's systemd, if it has one
-	BootID  string       `yaml:"-"` // of this start of the host; empty: the kernel's
+	Host    HostPower    `yaml:"-"` // nil selects this host's systemd, if any
+	BootID  string       `yaml:"-"` // empty selects the kernel's boot ID
 
-	dirsFile string // records the directories in use across reboots; empty: no file does
+	dirsFile string // records the directories in use across reboots; optional
 }
 
-// words name the parts of a config file.
+// configTypeNames describes the config file's Go types for parse errors.
 var words = parse.Words{
 	Parts: map[string]string{"Config": "the settings", "Device": "fence", "Target": "a target of notify", "Thresholds": "thresholds", "Guest": "a guest of thresholds"},
 	Kinds: map[string]string{
@@ -88,8 +92,8 @@ var words = parse.Words{
 	},
 }
 
-// ReadConfig reads a config file: what it says wins over defaults, the caller's flags
-// over the file.
+// ReadConfig parses the config file at path. Values in the file override the defaults, and the
+// caller's flags override the file.
 func ReadConfig(path string) (Config, error) {
 	_, config, err := readConfig(path)
 	return config, err
@@ -112,14 +116,14 @@ func parseConfig(path string, data []byte) (Config, error) {
 	return c, nil
 }
 
-// check completes c and refuses what cannot work.
+// check fills in defaults and rejects invalid settings.
 func (c *Config) check() error {
 	if c.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
 			return api.Errorf(api.Usage, "read the host name: %v", err).WithHint("Give one with --name.")
 		}
-		c.Name = strings.ToLower(host) // which means the same host
+		c.Name = strings.ToLower(host) // host names are case-insensitive
 	}
 	if !cluster.ValidName(c.Name) {
 		return api.Errorf(api.Usage, "node name %q: use lower-case letters, digits, '-' and '.', 63 at most", c.Name).
@@ -178,14 +182,14 @@ func (c *Config) check() error {
 		}
 		*dir = absolute
 	}
-	// The longest sockets are the guests'.
+	// Guest sockets have the longest paths, so check the length limit with a dummy UUID.
 	if err := vm.NewLayout(c.StateDir, c.RuntimeDir, c.RAMDir, strings.Repeat("x", 36)).Check(); err != nil {
 		return api.Errorf(api.Usage, "--runtime-dir: %v", err)
 	}
 	return nil
 }
 
-// makeDir makes the directory that a flag names, for root only.
+// makeDir creates the directory given by the named flag, accessible to root only.
 func makeDir(flag, dir string) error {
 	err := os.MkdirAll(dir, 0o700)
 	if errors.Is(err, fs.ErrPermission) {
@@ -197,10 +201,10 @@ func makeDir(flag, dir string) error {
 	return nil
 }
 
-// Socket is where the API listens.
+// Socket returns the path of the API socket.
 func (c *Config) Socket() string { return filepath.Join(c.RuntimeDir, "vmctl.sock") }
 
-// What is kept of a former owner's disks unless the configuration says otherwise.
+// Default retention of diverged disks.
 const (
 	keptNewest = 2
 	keptLeast  = 7 * 24 * time.Hour

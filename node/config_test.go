@@ -10,7 +10,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestConfigFile is read whole or refused, and its times are those of the flags.
+// TestConfigFile checks that a config file is either parsed completely or rejected, and that
+// durations use the same syntax as flags.
 func TestConfigFile(t *testing.T) {
 	read := func(text string) (node.Config, error) {
 		t.Helper()

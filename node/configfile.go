@@ -19,16 +19,18 @@ import (
 	"vmctl/vm/redact"
 )
 
-// alarmConfiguration is the alarm about a config file with a mistake.
+// alarmConfiguration is active while the config file has an error.
 const alarmConfiguration = "configuration"
 
-// lastConfig is a copy of the config file with which the agent last started. It lies
-// beside the database.
+// lastConfigName is the file in the state directory that holds a copy of the config file from the
+// last successful start.
 const lastConfig = "last-config.yaml"
 
-// RunFile is Run with the settings of a config file; complete puts flags over them, and
-// defaults below. An agent that does not start costs the host its guests, so if it cannot
-// with the file, it does with the settings that it last started with, and says so.
+// RunFile calls Run with the settings in the config file at path. complete applies flags and
+// defaults to the parsed settings.
+//
+// A host without an agent loses its guests. If the agent cannot start with the file, RunFile
+// therefore falls back to the settings of the last successful start and raises an alarm.
 func RunFile(ctx context.Context, path string, complete func(*Config), ready func(*Node)) error {
 	data, config, wrong := readConfig(path)
 	if wrong != nil {
@@ -64,13 +66,13 @@ func RunFile(ctx context.Context, path string, complete func(*Config), ready fun
 	return wrong
 }
 
-// mistake is the text of the alarm.
+// configAlarmText formats the text of alarmConfiguration.
 func mistake(effect string, err error) string {
 	return fmt.Sprintf("%s, because of a mistake in the configuration: %s", effect, strings.ReplaceAll(redact.Text(api.AsError(err).Message), "\n ", ";"))
 }
 
-// stateDirLine finds the state directory in a file that cannot be read as a whole.
-// stateDirWord finds that there is one.
+// stateDirLine extracts the state directory from a config file that does not parse. stateDirKey
+// matches any mention of the key outside a comment.
 var (
 	stateDirLine = regexp.MustCompile(`(?m)^["']?state-dir["']?\s*:\s*["']?([^"'#\s]+)`)
 	stateDirWord = regexp.MustCompile(`(?m)^[^#\n]*state-dir`)
@@ -83,10 +85,11 @@ func namedStateDir(data []byte) string {
 	return ""
 }
 
-// readLastConfig gives the settings that the agent last started with from a state directory,
-// and since when they are kept.
+// readLastConfig returns the settings of the last successful start from stateDir, and the time they
+// were saved. It fails if they equal data, the current file, or if startErr may concern the state
+// directory.
 func readLastConfig(stateDir string, data []byte, wrong error) (Config, time.Time, error) {
-	// An agent must not come back with an older state directory: it has old votes.
+	// Never fall back to an older state directory, because it holds stale votes.
 	if strings.Contains(api.AsError(wrong).Message, "state-dir") || stateDirWord.Match(data) && namedStateDir(data) == "" {
 		return Config{}, time.Time{}, errors.New("the mistake may be about the state directory")
 	}
@@ -106,7 +109,7 @@ func readLastConfig(stateDir string, data []byte, wrong error) (Config, time.Tim
 	return config, info.ModTime(), err
 }
 
-// keepConfig stores the file that the agent has started with.
+// saveLastConfig saves a copy of the config file after a successful start.
 func keepConfig(stateDir string, data []byte, log *slog.Logger) {
 	path := filepath.Join(stateDir, lastConfig)
 	if kept, err := os.ReadFile(path); err == nil && string(kept) == string(data) {
@@ -125,8 +128,8 @@ func keepConfig(stateDir string, data []byte, log *slog.Logger) {
 	}
 }
 
-// CheckFile says what is wrong with a config file, in the words of the agent that would
-// start with it. It starts and changes nothing.
+// CheckFile validates a config file and returns the error that an agent would report at startup. It
+// does not start or modify anything.
 func CheckFile(path string, complete func(*Config)) error {
 	config, err := ReadConfig(path)
 	if err != nil {
@@ -135,7 +138,7 @@ func CheckFile(path string, complete func(*Config)) error {
 	complete(&config)
 	config.Log = slog.New(slog.DiscardHandler)
 	if _, err := os.Stat(filepath.Join(config.StateDir, "vmctl.db")); err == nil && config.Name == "" {
-		config.Name = "node" // it has a name, whatever the host's is; an agent may have the database locked
+		config.Name = "node" // placeholder: the real name is in the database, which may be locked
 	}
 	if err := config.check(); err != nil {
 		return err
@@ -143,7 +146,7 @@ func CheckFile(path string, complete func(*Config)) error {
 	if err := checkRAMDir(config.RAMDir, config.Log); err != nil {
 		return err
 	}
-	host, _ := vm.FindHost(vm.AccelTCG) // the memory is known in any case
+	host, _ := vm.FindHost(vm.AccelTCG) // the memory size is set even on error
 	if _, _, err := config.bounds(host.Memory); err != nil {
 		return err
 	}

@@ -10,15 +10,15 @@ import (
 	"vmctl/node"
 )
 
-// TestMistakeInConfigFile: whatever is wrong with the file, the agent starts with what it
-// last started with, and names the file, the line and the word.
+// TestInvalidConfigFallsBack checks that an agent with an invalid config file starts with its last
+// working settings, and that the alarm names the file, line and key.
 func TestMistakeInConfigFile(t *testing.T) {
 	t.Parallel()
 	w := newWithFile(t)
 	good := "name: a\nlisten: " + w.config.Listen + "\n"
 	w.write(t, good)
 	first := w.run(t)
-	if _, err := first.Init(t.Context(), "shop"); err != nil { // without a cluster it may take another name
+	if _, err := first.Init(t.Context(), "shop"); err != nil { // a node outside a cluster would accept a new name
 		t.Fatal(err)
 	}
 	first.stop()

@@ -11,7 +11,8 @@ import (
 	"vmctl/node/api"
 )
 
-// withFile is an agent whose settings, but for its directories, are those of a file.
+// configFileAgent starts an agent from a config file, overriding only its directories and test
+// defaults.
 type withFile struct {
 	config node.Config
 	path   string
@@ -41,8 +42,8 @@ func (w withFile) run(t *testing.T) *agent {
 	})
 }
 
-// TestMistakeWithoutEarlierSettings: there is nothing else to start with, or it may be that
-// of another state directory, which has old votes.
+// TestInvalidConfigWithoutFallback checks that the agent does not start if there are no earlier
+// settings, or if they may belong to another state directory with stale votes.
 func TestMistakeWithoutEarlierSettings(t *testing.T) {
 	t.Parallel()
 	w := newWithFile(t)

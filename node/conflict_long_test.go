@@ -65,9 +65,9 @@ func TestPeerThatIsGone(t *testing.T) {
 	})
 }
 
-// A node leaves while the other's unprotected guests run, and forgets them; so does
-// one whose peer has left before, or is gone for good. What it had of them stays, and
-// it may come back.
+// TestLeave checks that a node can leave while the peer has unprotected guests, and then forgets
+// those guests but keeps their files. The node can rejoin, and can also leave when its peer is
+// permanently lost.
 func TestLeave(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -129,7 +129,7 @@ func TestLeave(t *testing.T) {
 		}
 	}
 
-	b.stop() // for good
+	b.stop() // permanently
 	eventually(t, "the peer to be missed", func() bool {
 		cluster, err := a.Cluster(ctx)
 		return err == nil && !cluster.Members[1].Reachable

@@ -16,7 +16,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// TestMain makes the test's program the guard that an agent runs of itself.
+// TestMain lets the test binary act as the guard, porter and watchdog subprocesses, which are
+// started by re-executing the current program.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == "guard" {
 		if err := guard.Main(context.Background(), os.Args[2], slog.New(slog.DiscardHandler)); err != nil {
@@ -38,7 +39,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// A start that cannot succeed says so, in time, and is not tried for ever.
+// TestFailedStartIsReported checks that a start that cannot succeed fails promptly and is not
+// retried forever.
 func TestStartThatFails(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")

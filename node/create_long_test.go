@@ -8,8 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// Nodes that did not hear each other may give one name twice. No command then
-// takes one guest for the other.
+// TestDuplicateNameAfterPartition checks that commands do not confuse two guests that were given
+// the same name while the nodes were disconnected.
 func TestOneNameTwice(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)

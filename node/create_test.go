@@ -65,7 +65,7 @@ func TestCreateRefused(t *testing.T) {
 		{"{name: x, cpus: -1}", api.Usage, "cpus"},
 		{"{name: x, recovery: {backoff_seconds: 0}}", api.Usage, "recovery backoff_seconds: use more than 0; 5 is the default"},
 		{"{name: x, machine: pc}", api.Usage, "machine"},
-		{"{name: x, machine: pc-q35-99.9}", "", ""}, // depends on what is known of QEMU
+		{"{name: x, machine: pc-q35-99.9}", "", ""}, // the result depends on the installed QEMU
 		{"{name: x, cpu: 'max;id'}", api.Usage, "cpu"},
 		{"{name: x, accel: turbo}", api.Usage, "accel"},
 		{"{name: x, protection: {level: most}}", api.Usage, "protection"},
@@ -94,7 +94,7 @@ func TestCreateRefused(t *testing.T) {
 	} {
 		v, err := a.Create(ctx, []byte(test.spec))
 		if test.code == "" {
-			if err == nil { // remove what this host can do after all
+			if err == nil { // this host accepted the spec; clean up
 				if err := a.Remove(ctx, v.Name, false); err != nil {
 					t.Error(err)
 				}
@@ -173,7 +173,8 @@ func TestOneNameOnBothNodes(t *testing.T) {
 	}
 }
 
-// Of many that want one name at once, one gets it, whichever node they ask.
+// TestConcurrentCreateWithSameName checks that exactly one of several concurrent requests for a
+// name succeeds.
 func TestOneNameAtOnce(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -197,8 +198,8 @@ func TestOneNameAtOnce(t *testing.T) {
 	}
 }
 
-// TestDiskLargerThanTheFileSystemTakes: a limit of the process stands for that of
-// the file system; the kernel answers alike for both.
+// TestDiskExceedsMaxFileSize checks the error for a disk larger than the file system allows.
+// RLIMIT_FSIZE stands in for that limit, because the kernel reports both the same way.
 func TestDiskLargerThanTheFileSystemTakes(t *testing.T) {
 	a := startAgent(t, "a")
 	before := a.files(t)
@@ -267,8 +268,8 @@ func TestConflictsOfAStoppedGuest(t *testing.T) {
 	}
 }
 
-// TestCreateSaysWhatThePeerLacks: a guest that the other host could not run is no protected
-// one, and who makes it hears of it at once.
+// TestCreateWarnsIfPeerCannotRunGuest checks that creating a protected guest returns a warning if
+// the peer is missing a prerequisite.
 func TestCreateSaysWhatThePeerLacks(t *testing.T) {
 	t.Parallel()
 	a, _ := pair(t)
@@ -288,8 +289,8 @@ func TestCreateSaysWhatThePeerLacks(t *testing.T) {
 	}
 }
 
-// TestLongCreate: the disks of a guest may take hours to copy. Others are made meanwhile, and
-// maintenance begins; the name is taken.
+// TestSlowCreateDoesNotBlock checks that a slow disk creation blocks neither other creations nor
+// maintenance, and that the guest's name is reserved meanwhile.
 func TestLongCreate(t *testing.T) {
 	dir := t.TempDir()
 	tool, err := exec.LookPath("qemu-img")
@@ -313,7 +314,7 @@ func TestLongCreate(t *testing.T) {
 		long, err = a.Create(ctx, []byte("{name: long, disks: [{name: slow, size: 10M, format: qcow2}]}"))
 		made <- err
 	}()
-	next, err := os.OpenFile(turn, os.O_WRONLY, 0) // opens when the disk is being made
+	next, err := os.OpenFile(turn, os.O_WRONLY, 0) // blocks until disk creation has started
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,8 +20,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// usedDirs are the directories that an agent last ran with. They are stored outside the state
-// directory, so that the next agent notices when that has changed.
+// usedDirs records the directories that the agent last ran with. The record is stored outside the
+// state directory, so that the next agent can detect a change of state directory.
 type usedDirs struct {
 	State string `json:"state-dir"`
 	RAM   string `json:"ram-dir"`
@@ -33,8 +33,8 @@ const (
 	moveAdvice   = `To move the directory, see "Move the state directory" in docs/configuration.md.`
 )
 
-// persistentDirsFile returns where an agent with that config file records its directories across
-// reboots: in the StateDirectory of its systemd unit, or else beside the config file.
+// persistentDirsFile returns the file that records the agent's directories across reboots. The file
+// is in the StateDirectory of the systemd unit, or else next to configFile.
 func persistentDirsFile(configFile string) string {
 	if dir := os.Getenv("STATE_DIRECTORY"); filepath.Base(dir) == "vmctl" {
 		return filepath.Join(dir, usedDirsName)
@@ -51,8 +51,8 @@ func (c *Config) dirsFiles() []string {
 	return files
 }
 
-// checkDirs refuses directories with which the agent would abandon guests or forget its cluster.
-// Only errors about the state directory contain "state-dir"; see readLastConfig.
+// checkDirs rejects directories that would make the agent abandon its guests or forget its cluster.
+// Only errors about the state directory may contain "state-dir"; see readLastConfig.
 func (c *Config) checkDirs() error {
 	if point := disk.Unmounted(filepath.Join(c.StateDir, databaseName)); point != "" && !hasDatabase(c.StateDir) {
 		return api.Errorf(api.Conflict, "start the agent: state-dir %s is on %s, which is in /etc/fstab but not mounted", c.StateDir, point).WithHint("Mount it.")
@@ -70,7 +70,7 @@ func (c *Config) checkDirs() error {
 	return nil
 }
 
-// checkRunning refuses directories that differ from those of a running guest of this node. A guest
+// checkRunning rejects directories that differ from those of a running guest of this node. A guest
 // that shares neither the state nor the runtime directory belongs to another agent.
 func (c *Config) checkRunning(l guard.Launch) error {
 	state, runtime := ancestor(l.ExitPath, 3), ancestor(l.ConfigPath, 3) // see vm.Layout
@@ -93,7 +93,8 @@ func (c *Config) checkRunning(l guard.Launch) error {
 	return nil
 }
 
-// ramDirOf returns the directory of a guest's memory file, or "" if its command line names none.
+// ramDirOf returns the directory of a guest's RAM file, or "" if the QEMU command line has no such
+// file.
 func ramDirOf(l guard.Launch) string {
 	for _, arg := range l.Argv {
 		if _, rest, ok := strings.Cut(arg, "memory-backend-file,id=ram,share=on,mem-path="); ok {
@@ -103,7 +104,7 @@ func ramDirOf(l guard.Launch) string {
 	return ""
 }
 
-// checkLastUsed compares the state directory with the one that file records.
+// checkLastUsed compares the state directory with the one recorded in file.
 func (c *Config) checkLastUsed(file string) error {
 	last, err := readUsedDirs(file)
 	if errors.Is(err, fs.ErrNotExist) && file == c.dirsFile && !hasDatabase(c.StateDir) && filepath.Base(file) == usedDirsName && hasDatabase(filepath.Dir(file)) {
@@ -125,8 +126,8 @@ func (c *Config) checkLastUsed(file string) error {
 	return nil
 }
 
-// inUse reports whether a state directory has guests or a cluster, or cannot be read. One that a
-// running agent has locked is that agent's.
+// isStateDirInUse reports whether a state directory holds guests or a cluster, or cannot be read.
+// It returns false for a locked directory, which belongs to another running agent.
 func inUse(stateDir string) bool {
 	db, err := store.Open(filepath.Join(stateDir, databaseName), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -145,8 +146,8 @@ func inUse(stateDir string) bool {
 	return used || err != nil
 }
 
-// checkMovedState refuses a state directory that was moved while records name disks by their
-// old path, as they do after a restore or a disk move.
+// checkMovedState rejects a state directory that was moved while records still refer to disks by
+// their old absolute path. A restore or a disk relocation creates such records.
 func checkMovedState(db *store.DB, stateDir string) error {
 	return db.View(func(tx *store.Tx) error {
 		for row, err := range records.Places.Prefix(tx, "") {
@@ -166,7 +167,7 @@ func checkMovedState(db *store.DB, stateDir string) error {
 	})
 }
 
-// recordDirs stores the directories in use, and reports memory that is left in an earlier ram-dir.
+// recordDirs saves the directories in use, and warns about RAM files left in a previous ram-dir.
 func (n *Node) recordDirs() {
 	now := usedDirs{State: n.config.StateDir, RAM: n.config.RAMDir}
 	for i, file := range n.config.dirsFiles() {
@@ -207,7 +208,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// sameDir reports whether two paths name one directory, also through links and bind mounts.
+// sameDir reports whether two paths refer to the same directory, even through symlinks or bind
+// mounts.
 func sameDir(a, b string) bool {
 	first, errA := os.Stat(a)
 	second, errB := os.Stat(b)

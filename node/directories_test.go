@@ -10,8 +10,9 @@ import (
 	"vmctl/node/api"
 )
 
-// After a reboot no QEMU runs and the runtime directory is empty, so only the record beside the
-// config file shows that the state directory has changed.
+// TestStateDirChangedAcrossReboot checks that a changed state directory is detected after a reboot.
+// No QEMU runs then and the runtime directory is empty, so only the record next to the config file
+// shows the change.
 func TestStateDirChangedAcrossReboot(t *testing.T) {
 	config, file := dirs(t, "a"), filepath.Join(t.TempDir(), "vmctl.yaml")
 	check := func(err error) {
@@ -35,7 +36,7 @@ func TestStateDirChangedAcrossReboot(t *testing.T) {
 		return boot(stateDir)(ctx, func(*node.Node) { cancel() })
 	}
 	unused, old, moved := config.StateDir+"0", config.StateDir+"1", config.StateDir+"2"
-	runBy(t, config, boot(unused)).stop() // a node without guests or a cluster may change it
+	runBy(t, config, boot(unused)).stop() // a node without guests or a cluster may switch directories
 	a := runBy(t, config, boot(old))
 	check(of(a.Create(t.Context(), []byte("{name: db, memory: 32M, disks: [{size: 1M}]}"))))
 	a.stop()

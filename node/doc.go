@@ -1,23 +1,20 @@
-// Package node is the agent's composition root: it opens the store, wires the
-// rooms together, executes what ha decides, and closes in reverse.
+// Package node runs the vmctl agent on a host. It reads the configuration, opens the store, wires
+// the other packages together, executes the decisions of package ha, and shuts everything down in
+// reverse order. It also drains the node for maintenance or shutdown.
 //
-// It must not decide who may run a guest: ha does. It must not know QEMU's
-// words: vm does. What stands here is who owns which goroutine and in which
-// order things open and close.
+// The package defines goroutine ownership and the order of startup and shutdown. It must not decide
+// which node may run a guest (package ha does) or know QEMU's interfaces (package vm does).
 //
 // Invariants:
-//   - one goroutine steps the lease core, one lives each guest;
-//   - an action's record is durable before the actions behind it happen;
-//   - a guest starts only under a lease, and only once writes that its peer
-//     does not see are allowed (the replica is durably outdated);
-//   - every goroutine ends, and is waited for, before Run returns. Guests run on.
+//   - One goroutine steps the lease core, and each guest has one reconcile goroutine.
+//   - The record of an action is durable before the actions that follow it are executed.
+//   - A guest starts only under a lease, and only once unreplicated writes are allowed, that is,
+//     once the replica is durably marked outdated.
+//   - Run waits for every goroutine to exit before it returns. Guests keep running.
 //
-// # Systemd (files systemd*.go)
+// # Systemd
 //
-// This part asks the service manager what it is about to do with the host
-// and with the agent's own service, and for more time.
-//
-// It must not know guests or leases. Without systemd every answer is the one of
-// a host that stays up: a host whose service manager cannot be asked is not
-// taken for one that goes down.
+// [Systemd] asks the service manager whether the host is shutting down, extends the stop timeout
+// and stops the agent's own service. It must not know about guests or leases. If systemd is absent
+// or cannot be queried, the host is assumed to stay up.
 package node

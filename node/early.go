@@ -9,12 +9,12 @@ import (
 	"vmctl/node/state"
 )
 
-// lastsFrom is how long guests may wait for another voter to store who guards them, before
-// people hear of it: it takes a moment each time that a guest gets protection.
+// modeAlarmDelay is how long guests may wait for another voter to store their arbiter before an
+// alarm is raised. A short wait is normal whenever a guest becomes protected.
 const lastsFrom = 3 * time.Second
 
-// early holds alarms of the lease core back that may be over before anybody can read them,
-// or about a guest that its user does not want protected: one that is moved is, meanwhile.
+// delayedAlarms holds back lease core alarms that are probably transient. It also holds back alarms
+// about a guest that is protected only for the duration of a migration.
 type early struct {
 	mu   sync.Mutex
 	held map[alarmOf]heldBack
@@ -30,7 +30,8 @@ type heldBack struct {
 	since time.Time
 }
 
-// pass gives an alarm on to say, unless it is held back. The end of one ends that.
+// submit passes an alarm to raise, unless the alarm is on and hold returns true for it. A held
+// alarm of the same kind and guest is discarded in either case.
 func (e *early) pass(a ha.Alarm, now time.Time, hold func(heldBack) bool, say func(ha.Alarm)) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -45,7 +46,7 @@ func (e *early) pass(a ha.Alarm, now time.Time, hold func(heldBack) bool, say fu
 	say(a)
 }
 
-// look gives on what there is no reason to hold back any more.
+// release raises the held alarms for which hold no longer returns true.
 func (e *early) look(hold func(heldBack) bool, say func(ha.Alarm)) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -57,14 +58,14 @@ func (e *early) look(hold func(heldBack) bool, say func(ha.Alarm)) {
 	}
 }
 
-// forget is for a lease core that is no more.
+// reset discards all held alarms. It is called when the lease core is replaced.
 func (e *early) forget() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	clear(e.held)
 }
 
-// isEarly says whether an alarm is to be held back.
+// shouldDelayAlarm returns a predicate that reports whether an alarm should be held back.
 func isEarly(n *Node) func(heldBack) bool {
 	return func(one heldBack) bool {
 		switch one.alarm.Kind {
@@ -78,18 +79,20 @@ func isEarly(n *Node) func(heldBack) bool {
 	}
 }
 
-// startsWithin is how long a guest that starts may be without a replica that counts, before
-// people hear of it: each one is for some seconds.
+// initialSyncGrace is how long a newly started guest may lack a usable replica before an alarm is
+// raised. Every guest is unprotected for a few seconds after it starts.
 const startsWithin = 10 * time.Second
 
-// begins says whether a guest's replica is on its way for the first time since the guest
-// was started or taken over here, and nothing went wrong. One that was lost is outdated. A
-// move may make the replica anew, and says itself what goes wrong.
+// isInitialSync reports whether a guest's replica is syncing, without errors so far, for the first
+// time since the guest started or failed over to this node. A replica that was lost is outdated and
+// does not qualify. A migrating guest always qualifies: the migration may rebuild the replica and
+// reports its own errors.
 func begins(now state.State) bool {
 	return now.Record.Move != nil || now.Reason == "" && (now.Phase == state.Unreplicated || now.Phase == state.Connecting || now.Phase == state.Resync)
 }
 
-// isThere says whether the peer was heard just now, and has not said that it goes.
+// isPeerAvailable reports whether the peer was seen within the last two seconds and has not
+// announced maintenance or a shutdown.
 func isThere(n *Node) bool {
 	return time.Since(n.contact.Last()) < 2*time.Second && n.peer.Announced() == ""
 }

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/state"
 )
 
-// TestEarlyAlarms: one that is over while it is held back is told to nobody, and one that
-// lasts is told once.
+// TestDelayedAlarms checks that an alarm that clears while held back is never raised, and that a
+// persistent alarm is raised once.
 func TestEarlyAlarms(t *testing.T) {
 	var e early
 	var told []string
@@ -34,7 +34,7 @@ func TestEarlyAlarms(t *testing.T) {
 	pass("long", true)
 	want()
 	pass("short", false)
-	want("short off") // ends nothing
+	want("short off") // clears an alarm that was never raised
 	e.look(hold, say)
 	want()
 	held = false
@@ -52,7 +52,7 @@ func TestEarlyAlarms(t *testing.T) {
 	want()
 }
 
-// TestStartsAreEarly: only a replica that is on its way for the first time is waited for.
+// TestIsInitialSync checks that only a replica's first sync, or a migration, delays the alarm.
 func TestStartsAreEarly(t *testing.T) {
 	moved := state.State{Phase: state.Synced}
 	moved.Record.Move = &records.Move{}

@@ -12,14 +12,14 @@ import (
 	"vmctl/node/guest"
 )
 
-// emptied is how far this node is that is emptied, for people who wait for it.
+// drainProgress tracks the progress of a drain for clients that wait for it.
 type emptied struct {
 	mu           sync.Mutex
 	guests, done int
-	moving       map[string]api.Migration // by guest
+	moving       map[string]api.Migration // by guest name
 }
 
-// Emptying implements api.Hosts.
+// Emptying implements api.Hosts. It returns the progress of the current drain.
 func (n *Node) Emptying(context.Context) (api.Emptying, error) {
 	e := &n.emptied
 	e.mu.Lock()
@@ -29,7 +29,7 @@ func (n *Node) Emptying(context.Context) (api.Emptying, error) {
 	return api.Emptying{Guests: e.guests, Done: e.done, Moving: append([]api.Migration{}, moving...)}, nil
 }
 
-// more notes that there are so many more guests to be moved.
+// addGuests increases the number of guests to migrate.
 func (e *emptied) more(guests int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -39,14 +39,14 @@ func (e *emptied) more(guests int) {
 	}
 }
 
-// over ends it.
+// reset clears the progress when the drain has finished.
 func (e *emptied) over() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.guests, e.done, e.moving = 0, 0, nil
 }
 
-// tell notes how far a guest is.
+// update records the progress of one guest's migration.
 func (e *emptied) tell(m api.Migration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -55,12 +55,13 @@ func (e *emptied) tell(m api.Migration) {
 	}
 }
 
-// begin says that a guest is under way that is handed over; what has to be copied says more.
+// begin records that a guest's switchover has started. A migration that copies data reports further
+// detail through update.
 func (e *emptied) begin(g *guest.Guest) {
 	e.tell(api.Migration{VM: g.Name(), Phase: string(migrate.StopAndCopy), Phases: []api.MigrationPhase{}})
 }
 
-// end says that a guest is gone, or stays.
+// end counts a guest as done, whether or not it left the node.
 func (e *emptied) end(g *guest.Guest) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

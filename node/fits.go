@@ -10,16 +10,17 @@ import (
 )
 
 const (
-	// alarmFit stands while one node alone could not hold what both run: admission
-	// was forced, or a node has less memory than before.
+	// alarmWouldNotFit is active while one node alone could not run the guests of both. This
+	// happens after a forced admission or when a node's memory shrinks.
 	alarmFit = "would-not-fit"
 	fitEvery = time.Second
 )
 
-// alarmLacks stands while the peer lacks something that a protected guest needs there.
+// alarmPeerLacks is active while the peer is missing a prerequisite of a protected guest.
 const alarmLacks = "peer-lacks"
 
-// watchFit raises and ends the alarm until ctx ends.
+// watchFailoverCapacity updates alarmWouldNotFit and alarmPeerLacks until ctx is done. It also
+// releases delayed alarms.
 func (n *Node) watchFit(ctx context.Context) {
 	task.Every(ctx, fitEvery, func() {
 		n.early.look(isEarly(n), n.raise)

@@ -10,9 +10,9 @@ import (
 	"vmctl/node/api"
 )
 
-// TestWouldNotFit: what one node alone could not hold is refused, and when it is
-// forced an alarm stands on both nodes until it would fit again; also over a restart
-// of the agent with less memory for guests.
+// TestWouldNotFit checks that admission refuses guests that one node alone could not run. After a
+// forced admission both nodes raise an alarm until the guests fit again. They also raise it when an
+// agent restarts with less guest memory.
 func TestWouldNotFit(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")

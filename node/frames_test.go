@@ -19,7 +19,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// badFrames are what a live agent must outlive, whoever sends it. The sender
+// badFrames are malformed inputs that a running agent must survive from any sender. The sender
 // closes its side after each.
 var badFrames = map[string][]byte{
 	"nothing":                 {},
@@ -36,7 +36,8 @@ var badFrames = map[string][]byte{
 	"of the handshake, again": {0, 0, 0, 2, 0x01, 0x80},
 }
 
-// A stranger's malformed frames end its connection and nothing else.
+// TestBadFramesFromUnauthenticatedClient checks that malformed frames only close the sender's
+// connection.
 func TestBadFramesOfAStranger(t *testing.T) {
 	t.Parallel()
 	a, b := startAgent(t, "a"), startAgent(t, "b")
@@ -55,8 +56,8 @@ func TestBadFramesOfAStranger(t *testing.T) {
 	}
 }
 
-// A member's malformed frames end that connection and nothing else, on a
-// connection of any purpose.
+// TestBadFramesFromMember checks that a member's malformed frames only close that connection,
+// whatever its purpose.
 func TestBadFramesOfAMember(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -86,7 +87,7 @@ func TestBadFramesOfAMember(t *testing.T) {
 	}
 }
 
-// dialAs connects as a member does, and gives what is under the frames.
+// dialAs connects as a cluster member, sends the hello, and returns the underlying TLS connection.
 func dialAs(t *testing.T, member *transport.Identity, addr, purpose, guest string) *tls.Conn {
 	t.Helper()
 	key, err := x509.ParseECPrivateKey(member.Key)
@@ -105,23 +106,22 @@ func dialAs(t *testing.T, member *transport.Identity, addr, purpose, guest strin
 	return conn
 }
 
-// hangsUp sends a frame and the end of the stream, and expects the agent to end
-// the connection too.
+// wantHangup sends a frame followed by EOF, and checks that the agent closes the connection.
 func hangsUp(t *testing.T, what string, conn *tls.Conn, frame []byte) {
 	t.Helper()
 	defer conn.Close()
 	if _, err := conn.Write(frame); err != nil {
 		t.Fatalf("%s: %v", what, err)
 	}
-	_ = conn.CloseWrite() // it may have hung up already
+	_ = conn.CloseWrite() // the agent may have closed already
 	_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
 	if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("a frame %s: the agent keeps the connection", what)
 	}
 }
 
-// What calls itself a node of the cluster and answers a join with malformed
-// frames leaves nothing half-made here.
+// TestBadFramesInJoinReply checks that a join answered with malformed frames leaves no partial
+// cluster state.
 func TestBadFramesInAnswerToAJoin(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -154,8 +154,8 @@ func TestBadFramesInAnswerToAJoin(t *testing.T) {
 	}
 }
 
-// answers is a server that shows a certificate, answers the first words with the
-// same bytes, and hangs up.
+// startCannedServer starts a TLS server that replies to the first read with answer and then closes
+// the connection.
 func answers(t *testing.T, pair tls.Certificate, answer []byte) (addr string) {
 	t.Helper()
 	listener, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS13})
@@ -178,7 +178,7 @@ func answers(t *testing.T, pair tls.Certificate, answer []byte) (addr string) {
 	return listener.Addr().String()
 }
 
-// frameOf is a well-formed frame.
+// encodeFrame returns a well-formed frame.
 func frameOf(kind wire.Kind, body any) []byte {
 	near, far := net.Pipe()
 	defer far.Close()

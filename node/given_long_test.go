@@ -16,9 +16,9 @@ import (
 	"vmctl/store"
 )
 
-// TestGivenAwayInDoubt: an agent that could not know whether a handover was stored has let
-// the guest go on. The next one tells the peer of it, which starts the guest at once: by
-// then it has ended the guest here.
+// TestUncertainSwitchoverKillsLocalGuest covers an agent that could not tell whether a switchover
+// was persisted and let the guest continue. The next agent must kill the local QEMU before it
+// contacts the peer, because the peer then starts the guest immediately.
 func TestGivenAwayInDoubt(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -35,7 +35,7 @@ func TestGivenAwayInDoubt(t *testing.T) {
 	if len(left) != 1 {
 		t.Fatalf("processes %v run on without their agent", left)
 	}
-	// Its guard is slow to answer: nobody may rely on that it is found in time.
+	// Stop the guard, so that the agent cannot rely on a timely response from it.
 	if err := syscall.Kill(parent(t, left[0]), syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func TestGivenAwayInDoubt(t *testing.T) {
 		return err
 	})
 	served := make(chan []int)
-	go func() { // the agent speaks to nobody before it serves its users
+	go func() { // the agent contacts no peer before it opens its API socket
 		for ; t.Context().Err() == nil; time.Sleep(time.Millisecond) {
 			if conn, err := net.Dial("unix", a.config.Socket()); err == nil {
 				conn.Close()

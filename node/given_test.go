@@ -10,8 +10,9 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// TestNotGivenAway: an agent that dies between the last checkpoint of a handover and its
-// being stored leaves a guest that stands still, and that its guard lets stand.
+// TestInterruptedSwitchoverResumesGuest covers an agent that dies after the final checkpoint of a
+// switchover but before the switchover is persisted. The guard leaves the guest paused, and the
+// next agent must resume it.
 func TestNotGivenAway(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -49,7 +50,7 @@ func TestNotGivenAway(t *testing.T) {
 	}
 }
 
-// store changes what a stopped agent has stored.
+// updateStore modifies the database of a stopped agent.
 func (a *agent) store(t *testing.T, change func(*store.Tx) error) {
 	t.Helper()
 	db, err := store.Open(filepath.Join(a.config.StateDir, "vmctl.db"), store.Options{Schema: records.Schema, Log: a.config.Log})

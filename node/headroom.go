@@ -13,8 +13,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// bounds reads the configuration: the memory that guests may take of a host's, and that
-// which is left free.
+// memoryLimits returns how much of the host's memory guests may use and how much must stay free,
+// according to the configuration.
 func (c *Config) bounds(hostInfo vm.Size) (guests, reserve vm.Size, err error) {
 	guests, reserve = hostInfo, vm.Size(host.DefaultReserve(int64(hostInfo)))
 	if text := c.MemoryReserve; text != "" {
@@ -29,7 +29,7 @@ func (c *Config) bounds(hostInfo vm.Size) (guests, reserve vm.Size, err error) {
 		if guests, err = vm.ParseSize(text); err != nil || guests <= 0 || guests > hostInfo {
 			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q: use a size such as 6G, at most this host's %v", text, hostInfo/vm.MiB*vm.MiB)
 		}
-		if guests < vm.MiB { // no guest is so small
+		if guests < vm.MiB { // the unit was probably omitted
 			return 0, 0, api.Errorf(api.Usage, "--guest-memory %q is %v: give a unit, such as 512M or 6G", text, guests)
 		}
 	}
@@ -43,12 +43,13 @@ func (n *Node) setReserve(reserve vm.Size) error {
 	return err
 }
 
-// lookForRoom is how often the host's memory is looked at.
+// memoryCheckInterval is how often the host's available memory is sampled.
 const lookForRoom = 250 * time.Millisecond
 
-// watchRoom looks at the host's memory until ctx ends.
+// watchMemory samples the host's available memory until ctx is done. When memory runs short, the
+// budget picks a replica memory image to drop, and watchMemory records an event.
 func (n *Node) watchRoom(ctx context.Context) {
-	failed := false // and said so
+	failed := false // log only the first of consecutive failures
 	task.Every(ctx, lookForRoom, func() {
 		available, err := host.System{}.Available()
 		if err != nil && !failed {

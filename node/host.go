@@ -14,7 +14,7 @@ import (
 	"vmctl/vm/host"
 )
 
-// findHost looks up what this host has for guests.
+// probeHost detects the host's QEMU, memory and accelerator.
 func (n *Node) findHost(ctx context.Context) (err error) {
 	if n.host, err = vm.FindHost(strings.TrimPrefix(n.config.Accel, vm.AccelAuto)); err != nil {
 		return fmt.Errorf("this host cannot run guests yet: %w", err)
@@ -40,7 +40,7 @@ func (n *Node) findHost(ctx context.Context) (err error) {
 
 var versionWord = regexp.MustCompile(`version (\d[\w.]*)`)
 
-// qemuVersion is QEMU's version for people, "unknown" if it does not say.
+// qemuVersion returns QEMU's version for display, or "unknown" if it cannot be determined.
 func qemuVersion(program string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
@@ -51,7 +51,8 @@ func qemuVersion(program string) string {
 	return "unknown"
 }
 
-// accelerator is what guests run with on this host, as far as is known.
+// accelerator returns the accelerator for guests on this host. The result is provisional while the
+// KVM probe is pending.
 func (n *Node) accelerator() host.Result {
 	if n.accel == nil {
 		return host.Result{Accel: n.host.Accel}
@@ -59,10 +60,10 @@ func (n *Node) accelerator() host.Result {
 	return n.accel.Now()
 }
 
-// accelWait is how long the making of a guest may wait for KVM's answer.
+// accelProbeTimeout limits how long guest creation waits for the KVM probe.
 const accelWait = 30 * time.Second
 
-// settledAccelerator is accelerator, but waits if KVM has not answered yet.
+// waitForAccelerator is like accelerator, but waits for a pending KVM probe.
 func (n *Node) settledAccelerator(ctx context.Context) host.Result {
 	if n.accel == nil {
 		return n.accelerator()
@@ -70,7 +71,8 @@ func (n *Node) settledAccelerator(ctx context.Context) host.Result {
 	return n.accel.Wait(ctx, accelWait)
 }
 
-// tellAccel says if guests run slowly, and asks KVM until it has answered.
+// watchAccelerator records a warning if guests must be emulated, and repeats the KVM probe until
+// its result is conclusive.
 func (n *Node) tellAccel(ctx context.Context) {
 	if n.accel == nil {
 		return

@@ -61,8 +61,8 @@ func TestJoinRefused(t *testing.T) {
 	}
 }
 
-// A node of another cluster is no peer, even at the peer's address and by the
-// peer's name.
+// TestForeignNodeIsNotPeer checks that a node of another cluster is not accepted as the peer, even
+// with the peer's name and address.
 func TestAnotherClustersNodeIsNoPeer(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -96,7 +96,7 @@ func silent(t *testing.T) string {
 	return listener.Addr().String()
 }
 
-// chatty is a server of another protocol.
+// startSSHBannerServer starts a server that speaks another protocol, and returns its address.
 func chatty(t *testing.T) string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -116,9 +116,9 @@ func chatty(t *testing.T) string {
 	return listener.Addr().String()
 }
 
-// TestReplacedHost: a new host under the name of a lost one, which was started more
-// often, is heard: its heartbeats are not taken for old ones of the lost host. It is
-// told at once what the third vote is.
+// TestReplacedHost checks that a replacement host with a lost host's name is accepted. Its
+// heartbeats must not be discarded as stale although its boot counter is lower, and it must learn
+// the quorum mode when it joins.
 func TestReplacedHost(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -133,7 +133,7 @@ func TestReplacedHost(t *testing.T) {
 			t.Fatal(err)
 		}
 		eventually(t, "the peer to hear whose "+name+" is", func() bool {
-			ha, err := a.HA(ctx) // as its own lease core has it
+			ha, err := a.HA(ctx) // the view of a's own lease core
 			return err == nil && slices.ContainsFunc(ha.Guests, func(g api.HAGuest) bool { return g.VM == name && g.Owner == "b" })
 		})
 	}

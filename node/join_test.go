@@ -52,7 +52,7 @@ func TestUsedAndForeignTokens(t *testing.T) {
 	if _, err := b.Join(ctx, a.addr, a.token(t)); err != nil {
 		t.Errorf("a node that comes back: %v", err)
 	}
-	witnessToken := "vmctl-g6FrpHdpdG5lc3M" // not even whole
+	witnessToken := "vmctl-g6FrpHdpdG5lc3M" // truncated as well
 	want(t, "a token of the wrong kind", of(startAgent(t, "c").Join(ctx, a.addr, witnessToken)), api.Usage, "token")
 	want(t, "a join token for a witness", of(a.AddWitness(ctx, a.addr, a.token(t))), api.Usage, "what is needed is a witness token, which `vmctl witness token` prints")
 	want(t, "no witness to remove", a.RemoveWitness(ctx), api.NotFound, "there is none")
@@ -77,7 +77,7 @@ func TestStartRefused(t *testing.T) {
 		t.Errorf("the first agent after all that: %v", err)
 	}
 
-	if _, err := a.Init(t.Context(), "shop"); err != nil { // a node that knows nobody may take another name
+	if _, err := a.Init(t.Context(), "shop"); err != nil { // a node outside a cluster would accept a new name
 		t.Fatal(err)
 	}
 	a.stop()

@@ -18,8 +18,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// listenAPI opens the unix socket. The database's lock has made sure that no
-// other agent has this state directory; another one may have this socket.
+// listenAPI listens on the API's Unix socket. The database lock guarantees that no other agent uses
+// this state directory, but another agent may still use the same socket path.
 func (n *Node) listenAPI() (net.Listener, error) {
 	path := n.config.Socket()
 	if conn, err := net.DialTimeout("unix", path, time.Second); err == nil {
@@ -41,9 +41,11 @@ func (n *Node) listenAPI() (net.Listener, error) {
 	return listener, nil
 }
 
-// listenPeer listens for the peer; nil: not yet, or never. An address that cannot be
-// had is refused where somebody tries this agent out. One that has guests or a cluster
-// runs without: they must not stop because a cable was out when their host started.
+// listenPeer opens the listener for peer connections. It returns nil if no address is configured or
+// if servePeer should retry later.
+//
+// A bind failure is an error only on a node without guests or a cluster. Any other node starts
+// without the listener, because its guests must not stop just because the network was down at boot.
 func (n *Node) listenPeer() (net.Listener, error) {
 	if n.config.Listen == "" {
 		return nil, nil
@@ -58,10 +60,11 @@ func (n *Node) listenPeer() (net.Listener, error) {
 	return nil, listenError(err)
 }
 
-// listenEvery is how often it is tried to listen for the peer.
+// listenRetryInterval is the delay between attempts to bind the peer address.
 const listenEvery = time.Second
 
-// servePeer answers the peer until ctx ends, as soon as its address can be had.
+// servePeer serves peer connections until ctx is done. If listener is nil or fails, servePeer
+// retries until the address can be bound.
 func (n *Node) servePeer(ctx context.Context, listener net.Listener) {
 	server := n.peerServer()
 	for ctx.Err() == nil {
@@ -82,7 +85,7 @@ func (n *Node) servePeer(ctx context.Context, listener net.Listener) {
 	}
 }
 
-// wayOut is what helps if an address that cannot be had does not come by itself.
+// listenAdvice returns advice to append to a bind error, or "" if there is none.
 func wayOut(err error) string {
 	switch {
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
@@ -93,8 +96,9 @@ func wayOut(err error) string {
 	return ""
 }
 
-// onlyHere says so if a name that was given to listen at leads nowhere but to this host:
-// Debian has a host's own name for such an address. Who gives the address itself means it.
+// loopbackWarning returns an alarm text if the host name in listen resolved to a loopback address,
+// as a host's own name does on Debian. It returns "" for a literal loopback address, which is taken
+// as intentional.
 func onlyHere(listen string, at net.Addr) string {
 	name, _, _ := net.SplitHostPort(listen)
 	addr, ok := at.(*net.TCPAddr)
@@ -104,10 +108,10 @@ func onlyHere(listen string, at net.Addr) string {
 	return fmt.Sprintf("the peer cannot reach this node: %s is %s on this host, which only the host itself reaches; give `listen` the address in the network", name, addr.IP)
 }
 
-// alarmListener stands while the peer cannot reach this node.
+// alarmListener is active while the peer cannot reach this node.
 const alarmListener = "peer-listener"
 
-// listenError says what is wrong with --listen.
+// listenError converts a bind error into an API error with a hint about --listen.
 func listenError(err error) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return api.Errorf(api.Conflict, "listen for the peer: %v", err).WithHint("Another program uses this address. Give this agent another --listen.")

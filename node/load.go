@@ -9,7 +9,8 @@ import (
 	"vmctl/node/metrics"
 )
 
-// watchLoad keeps the load of hosts and guests until ctx ends, and raises alarms about it.
+// watchLoad records the load history of hosts and guests, and raises threshold alarms, until ctx is
+// done.
 func watchLoad(ctx context.Context, n *Node) {
 	watch := metrics.Watch{
 		Thresholds: n.config.Thresholds, Node: n.config.Name,

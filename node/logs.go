@@ -8,13 +8,13 @@ import (
 	"vmctl/vm"
 )
 
-// logsEvery is how often the guests' logs are looked at: a guest decides how much it
-// writes to its console, and is not to fill this host's disk with it.
+// logTrimInterval is how often the size of guest logs is checked. A guest controls how much it
+// writes to its console and must not be able to fill the host's disk.
 const logsEvery = 5 * time.Second
 
-// keepLogsShort bounds them until ctx ends.
+// trimGuestLogs limits the size of the serial and QEMU logs until ctx is done.
 func (n *Node) keepLogsShort(ctx context.Context) {
-	failed := map[string]bool{} // said already
+	failed := map[string]bool{} // paths whose failure is already logged
 	task.Every(ctx, logsEvery, func() {
 		for _, g := range n.guests.List() {
 			for _, path := range []string{g.Layout.SerialLog(), g.Layout.QEMULog()} {

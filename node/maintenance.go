@@ -18,8 +18,9 @@ import (
 	"vmctl/node/task"
 )
 
-// Maintenance implements api.Hosts. On: this node gives its protected guests to
-// the peer and takes no new ones. What cannot be moved stays and is reported.
+// Maintenance implements api.Hosts. Turning maintenance on drains the node: its guests migrate to
+// the peer and no new guests are admitted. Guests that cannot be migrated stay and are listed in
+// the report.
 func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error) {
 	report := api.Maintenance{Node: n.config.Name, On: on, Moved: []string{}, Stay: []api.Stay{}, Stopped: []api.Stay{}}
 	if err := n.setMaintenance(on); err != nil {
@@ -31,8 +32,8 @@ func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error
 		return report, nil
 	}
 	n.journal.Record(events.Warning, "maintenance-on", "", "maintenance is on: this node hands its guests over to the peer")
-	// It is told before anything is done, so that its absence is not mistaken
-	// for a failure, whatever happens next.
+	// Notify the peer first, so that it does not mistake this node's absence for a failure,
+	// whatever happens next.
 	refusal := n.askPeer(ctx)
 	n.draining.Lock()
 	defer n.draining.Unlock()
@@ -42,7 +43,7 @@ func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error
 	for _, left := range n.moveAll(moving, refusal) {
 		g, err := left.guest, left.why
 		switch {
-		case g.Now().Gone: // by its user's word
+		case g.Now().Gone: // removed by the user
 		case err == nil:
 			report.Moved = append(report.Moved, g.Name())
 		case g.IsRunning() || g.IsWanted():
@@ -57,7 +58,7 @@ func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error
 			n.emptied.tell(api.Migration{VM: g.Name(), Phase: string(migrate.PostCopy), Phases: []api.MigrationPhase{}})
 		}
 	}
-	n.guests.AwaitShelf(moving) // the host may be switched off after the answer
+	n.guests.AwaitShelf(moving) // finish post-copy: the host may be powered off next
 	report.MovedStates = n.awaitMoved(ctx, report.Moved)
 	for _, stay := range report.Stay {
 		n.journal.Record(events.Warning, "guest-stays", stay.VM, fmt.Sprintf("%s stays on this node, although the node is in maintenance: %s", stay.VM, stay.Reason))
@@ -65,8 +66,8 @@ func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error
 	return report, nil
 }
 
-// setMaintenance stores it. No guest is admitted from then on; one whose disks are being made
-// stays here, and off.
+// setMaintenance persists the maintenance flag. While the flag is set no guest is admitted. A guest
+// whose disks are still being created stays on this node, stopped.
 func (n *Node) setMaintenance(on bool) error {
 	defer n.commands.Hold()()
 	if n.self.Maintenance() == on {
@@ -75,8 +76,8 @@ func (n *Node) setMaintenance(on bool) error {
 	return n.self.Change(func(r *cluster.Own) { r.Maintenance = on })
 }
 
-// whileInMaintenance gives a context that ends when maintenance does: copying a guest may
-// take its time.
+// maintenanceContext returns a context that is canceled when maintenance is turned off or the node
+// shuts down, so that long migrations are aborted.
 func (n *Node) whileInMaintenance(ctx context.Context) (moving context.Context, end func()) {
 	moving, cancel := context.WithCancelCause(ctx)
 	stop := task.Start(moving, func(ctx context.Context) {
@@ -91,22 +92,23 @@ func (n *Node) whileInMaintenance(ctx context.Context) (moving context.Context, 
 
 const maintenanceLook = 200 * time.Millisecond
 
-// copyAtOnce is how many guests that have to be copied go to the peer at a time: one can be
-// checked, or given away, while the other is copied. More of them share what there is of
-// link and disks.
+// maxConcurrentCopies limits the concurrent migrations that must copy data during a drain. With
+// two, one guest can be checked or switched over while the other is copied. More would only compete
+// for network and disk bandwidth.
 const copyAtOnce = 2
 
-// syncedBound is how long a guest that could not be moved may take to be protected again.
+// reprotectTimeout limits the wait for a guest's replica to be in sync again after a failed live
+// migration.
 const syncedBound = 30 * time.Second
 
-// leaving is a guest of a node that is emptied, and why it stays; nil: it was moved.
+// drainResult is the outcome of a drain for one guest. err is nil if the guest was migrated.
 type leaving struct {
 	guest *guest.Guest
 	why   error
 }
 
-// moveAll moves this node's guests away, unless there is a refusal. Those of which the peer
-// has nearly all come first, one by one.
+// evacuateAll migrates this node's guests to the peer. If refusal is not nil, it migrates nothing
+// and returns refusal for every guest. Guests that need no copying go first, one at a time.
 func (n *Node) moveAll(ctx context.Context, refusal error) (all []*leaving) {
 	for _, g := range n.guests.List() {
 		if g.IsMine() {
@@ -138,14 +140,15 @@ func (n *Node) moveAll(ctx context.Context, refusal error) (all []*leaving) {
 	return all
 }
 
-// isCopied says whether the peer has what it needs to go on with a guest at once. While the
-// replica of a protected one is being brought up to date it has not.
+// isReplicated reports whether the guest is protected and the peer has the data to resume it
+// immediately. It returns false for a running guest whose replica is still resyncing.
 func isCopied(g *guest.Guest) bool {
 	now := g.Now()
 	return service.Covered(g) && (!now.Running() || now.Phase == state.Synced)
 }
 
-// moveAway gives a guest to the peer, running or not.
+// evacuateGuest moves a running or stopped guest to the peer. If the live migration of an unpaused
+// guest with disk-only protection fails, the guest is shut down and booted on the peer.
 func (n *Node) moveAway(ctx context.Context, g *guest.Guest) error {
 	n.emptied.begin(g)
 	defer n.emptied.end(g)
@@ -156,7 +159,7 @@ func (n *Node) moveAway(ctx context.Context, g *guest.Guest) error {
 			return why
 		}
 		n.journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s is shut down and boots on the other node, because it could not be moved with its memory: %v", g.Name(), why))
-		synced, cancel := context.WithTimeout(ctx, syncedBound) // the move has changed its protection
+		synced, cancel := context.WithTimeout(ctx, syncedBound) // the migration changed the protection level
 		defer cancel()
 		_ = g.Await(synced, func(s *state.State) bool { return s.Phase == state.Synced || !s.Running() })
 		return g.HandOver(ctx)
@@ -172,11 +175,11 @@ func (n *Node) moveAway(ctx context.Context, g *guest.Guest) error {
 	return n.migration.Empty(ctx, g, n.emptied.tell)
 }
 
-// askBound bounds a question to the peer.
+// peerSyncTimeout limits one exchange of state with the peer.
 const askBound = 3 * time.Second
 
-// askPeer says whether the peer takes guests now, by its own word: that it went
-// into maintenance may not have been heard yet.
+// checkPeerAcceptsGuests returns an error unless the peer accepts guests. It exchanges state with
+// the peer first, because the peer may have just entered maintenance.
 func (n *Node) askPeer(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, askBound)
 	defer cancel()
@@ -186,19 +189,20 @@ func (n *Node) askPeer(ctx context.Context) error {
 	return n.peer.Refusal()
 }
 
-// state is what the peer is to know of this node.
+// advertisedState returns the state that this node advertises to the peer.
 func (n *Node) state() cluster.State {
 	record := n.self.Current()
 	return cluster.State{Node: n.config.Name, Version: record.Version, Maintenance: record.Maintenance, Down: record.Down}
 }
 
-// heard takes what the peer says of itself.
+// onPeerState records the state and the diverged disks that the peer advertised.
 func (n *Node) heard(state cluster.State, kept map[string][]records.Kept) {
 	n.peer.Heard(state)
 	n.peer.HeardKept(kept)
 }
 
-// tellPeer lets the peer know of a change of state, now if it answers.
+// notifyPeer sends this node's state to the peer immediately. If the peer is unreachable, a later
+// exchange delivers the state.
 func (n *Node) tellPeer(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, askBound)
 	defer cancel()

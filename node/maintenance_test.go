@@ -13,8 +13,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestMaintenanceTakesAll: maintenance empties a node of guests that are off, protected or
-// not. Their home stays, and they come back only when they are asked to.
+// TestMaintenanceMovesStoppedGuests checks that maintenance also drains stopped guests, protected
+// or not. Their home node is unchanged, and they return only on request.
 func TestMaintenanceTakesAll(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -39,8 +39,8 @@ func TestMaintenanceTakesAll(t *testing.T) {
 	}
 }
 
-// TestMaintenanceDuringAResync takes a protected guest along whose replica is not complete, as
-// after maintenance of the other node.
+// TestMaintenanceDuringResync checks that maintenance migrates a protected guest whose replica is
+// still resyncing, as happens after maintenance of the peer.
 func TestMaintenanceDuringAResync(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -62,8 +62,8 @@ func TestMaintenanceDuringAResync(t *testing.T) {
 	})
 }
 
-// TestReplacedHostHasNoReplicas: the host that replaces a lost one gets the disks of a guest
-// that is off, although the lost one had a complete replica.
+// TestReplacedHostHasNoReplicas checks that a stopped guest's disks are copied to a replacement
+// host, even though the lost host had an in-sync replica.
 func TestReplacedHostHasNoReplicas(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -93,13 +93,13 @@ func TestReplacedHostHasNoReplicas(t *testing.T) {
 	b.hasDisks(t, v, image)
 }
 
-// TestMaintenanceKeepsMemory: a guest that is protected by its disks alone is moved with its
-// memory, and one that its user has paused does not go on by that.
+// TestMaintenanceLiveMigrates checks that a guest with disk-only protection is live-migrated rather
+// than rebooted, and that a paused guest stays paused.
 func TestMaintenanceKeepsMemory(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
 	ctx := t.Context()
-	t.Cleanup(func() { // or they are started again for as long as there is an agent
+	t.Cleanup(func() { // otherwise a running agent keeps restarting the guests
 		for _, name := range []string{"paused", "plain", "running"} {
 			_, _ = b.Act(context.Background(), name, api.Kill, 0)
 		}
@@ -134,7 +134,7 @@ func TestMaintenanceKeepsMemory(t *testing.T) {
 			t.Errorf("%s was booted: %v", name, kinds)
 		}
 	}
-	// Nobody has asked for plain to be protected: that it is not is no news.
+	// The user did not ask to protect plain, so it must not raise an "unprotected" alarm.
 	if kinds := slices.Concat(a.kinds(t, "plain"), b.kinds(t, "plain")); slices.Contains(kinds, "unprotected") || !slices.Contains(kinds, "guest-migrated") {
 		t.Errorf("of the move of an unprotected guest is told: %v", kinds)
 	}

@@ -9,7 +9,7 @@ import (
 	"vmctl/node/api"
 )
 
-// mustAct does something to a guest, which has to work.
+// mustAct performs an action on a guest and fails the test on error.
 func (a *agent) mustAct(t *testing.T, name string, verb api.Verb) {
 	t.Helper()
 	if _, err := a.Act(t.Context(), name, verb, 0); err != nil {
@@ -17,7 +17,8 @@ func (a *agent) mustAct(t *testing.T, name string, verb api.Verb) {
 	}
 }
 
-// TestBandwidthBoundsDisks: 4 MiB of data cannot be copied in 2 s at 1 MiB a second.
+// TestBandwidthLimitAppliesToDisks checks that 4 MiB of disk data cannot be copied in 2 s at 1
+// MiB/s.
 func TestBandwidthBoundsDisks(t *testing.T) {
 	t.Parallel()
 	a, _ := pair(t)
@@ -32,8 +33,8 @@ func TestBandwidthBoundsDisks(t *testing.T) {
 	a.mustAct(t, "on", api.Kill)
 }
 
-// TestMovePaused: the outcome says that a guest is paused, and one that is unpaused during
-// the copy is held to its downtime.
+// TestMigratePausedGuest checks that the result reports a paused guest, and that the downtime limit
+// applies to a guest unpaused during the copy.
 func TestMovePaused(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -42,7 +43,7 @@ func TestMovePaused(t *testing.T) {
 	a.mustAct(t, "web", api.Pause)
 	unpause := sync.OnceFunc(func() { a.mustAct(t, "web", api.Unpause) })
 	_, err := a.Migrate(t.Context(), "web", api.MigrationOptions{MaxDowntimeSeconds: 1e-6}, func(m api.Migration) error {
-		if m.Paused { // its disks take 5 s at least
+		if m.Paused { // the disk copy takes at least 5 s
 			unpause()
 		}
 		return nil

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// TestMaintenanceAwaitsMemory: a node is not empty while a guest on the peer needs memory
-// from it, also if the link has been cut for half a minute.
+// TestMaintenanceWaitsForPostCopy checks that a drain does not finish while a guest on the peer
+// still needs pages from this node, even after the link has been down for 30 s.
 func TestMaintenanceAwaitsMemory(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)

@@ -9,7 +9,7 @@ import (
 	"vmctl/vm"
 )
 
-// asked remembers what a monitor was asked.
+// recordingMonitor is a fake QMP monitor that records the arguments of each command.
 type asked map[string]map[string]any
 
 func (c asked) Execute(_ context.Context, command string, args, _ any) error {
@@ -19,9 +19,9 @@ func (c asked) Execute(_ context.Context, command string, args, _ any) error {
 	return nil
 }
 
-// TestMirrorWaitsLongerThanALease: QEMU holds a write back for an agent that is
-// away until the guard has frozen the guest; were it to give up before, the guest
-// would write on where no replica sees it.
+// TestMirrorWaitsLongerThanALease checks that QEMU blocks a write for an absent agent until the
+// guard has frozen the guest. If QEMU gave up earlier, the guest would continue with unreplicated
+// writes.
 func TestMirrorWaitsLongerThanALease(t *testing.T) {
 	was := asked{}
 	mirror := vm.Mirror{Numbers: []int{0}, Monitor: was, Target: "t", Export: "e", Disks: []string{"d"}}

@@ -23,8 +23,8 @@ func (a *agent) disksOf(uuid string) string {
 	return filepath.Join(a.config.StateDir, "guests", uuid, "disks")
 }
 
-// hasDisks sees that a node owns a guest that is off, and has its disks, byte for byte and
-// as thin as they were.
+// wantDisks checks that the node owns the stopped guest and that its disks match image and are
+// still sparse.
 func (a *agent) hasDisks(t *testing.T, v api.VM, image string) {
 	t.Helper()
 	eventually(t, v.Name+" to be "+a.config.Name+"'s", func() bool {
@@ -53,7 +53,7 @@ func (a *agent) hasDisks(t *testing.T, v api.VM, image string) {
 	}
 }
 
-// content is what a guest sees on a disk.
+// diskContent returns the guest-visible content of a disk image.
 func content(t *testing.T, path, format string) []byte {
 	t.Helper()
 	raw := filepath.Join(t.TempDir(), "raw")
@@ -67,7 +67,7 @@ func content(t *testing.T, path, format string) []byte {
 	return data
 }
 
-// hasNothing sees that a node has no disk of a guest.
+// wantNoDisks checks that the node has no disks or replicas of the guest.
 func (a *agent) hasNothing(t *testing.T, v api.VM) {
 	t.Helper()
 	eventually(t, "nothing of "+v.Name+" to be left on "+a.config.Name, func() bool {
@@ -81,8 +81,8 @@ func (a *agent) hasNothing(t *testing.T, v api.VM) {
 	})
 }
 
-// TestMoveStopped moves a guest that is off to and fro. It is not started for that, its
-// disks are what they were, and its former host keeps them only if it is protected.
+// TestOfflineMigration migrates a stopped guest back and forth. The guest is never started, its
+// disks are unchanged, and the source keeps them only if the guest is protected.
 func TestMoveStopped(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -93,7 +93,7 @@ func TestMoveStopped(t *testing.T) {
 	}
 	for _, way := range [][]*agent{{a, b}, {b, a}} {
 		from, to := way[0], way[1]
-		m, err := b.migrate(ctx, "web", api.MigrationOptions{}) // asked of either node
+		m, err := b.migrate(ctx, "web", api.MigrationOptions{}) // either node accepts the request
 		if err != nil || !m.Stopped || m.To != to.config.Name {
 			t.Fatalf("%+v, %v", m, err)
 		}
@@ -111,7 +111,7 @@ func TestMoveStopped(t *testing.T) {
 	eventually(t, "it to be protected", func() bool { now, err := b.VM(ctx, "web"); return err == nil && now.Protection.Level == "resume" })
 	a.hasDisksLeft(t, v)
 	began := time.Now()
-	if _, err := a.migrate(ctx, "web", api.MigrationOptions{}); err != nil { // its replica is not complete, but what a has is compared only
+	if _, err := a.migrate(ctx, "web", api.MigrationOptions{}); err != nil { // the replica is outdated, but a's copy only needs comparing
 		t.Fatal(err)
 	}
 	t.Logf("back in %v", time.Since(began))
@@ -122,7 +122,7 @@ func TestMoveStopped(t *testing.T) {
 	}
 }
 
-// hasDisksLeft sees that a node keeps the disks of a guest that it gave away.
+// wantDisksRetained checks that the node still has the disks of a guest that migrated away.
 func (a *agent) hasDisksLeft(t *testing.T, v api.VM) {
 	t.Helper()
 	if left, err := os.ReadDir(a.disksOf(v.UUID)); err != nil || len(left) < 2 {
@@ -130,8 +130,8 @@ func (a *agent) hasDisksLeft(t *testing.T, v api.VM) {
 	}
 }
 
-// TestMoveStoppedInTheMiddle: while its disks are copied the guest is neither started nor
-// changed, and whoever asks is told why. A move that is broken off leaves nothing.
+// TestOfflineMigrationInProgress checks that a guest cannot be started or changed while its disks
+// are copied, and that the error says why. A canceled migration leaves nothing behind.
 func TestMoveStoppedInTheMiddle(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -185,7 +185,7 @@ func TestMoveStoppedInTheMiddle(t *testing.T) {
 	a.hasNothing(t, v)
 }
 
-// TestMovesCross: two nodes move guests to each other at once.
+// TestCrossingMigrations checks that two nodes can migrate guests to each other at the same time.
 func TestMovesCross(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)

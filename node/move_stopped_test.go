@@ -10,7 +10,7 @@ import (
 	"vmctl/node/api"
 )
 
-// written makes an image with random data at both ends and a hole between them.
+// newSparseImage creates an image with random data at both ends and a hole in between.
 func written(t *testing.T, size int64) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "image")
@@ -30,7 +30,8 @@ func written(t *testing.T, size int64) (path string) {
 	return path
 }
 
-// stopped makes a guest that is off, with disks of both formats that hold an image.
+// createStoppedGuest creates a guest with one qcow2 and one raw copy of image. extraSpec is
+// appended to its spec.
 func (a *agent) stopped(t *testing.T, name, image, more string) api.VM {
 	t.Helper()
 	v, err := a.Create(t.Context(), fmt.Appendf(nil, "{name: %s, memory: 64M, disks: [{name: q, image: %s, format: qcow2}, {name: r, image: %s, format: raw}]%s}", name, image, image, more))

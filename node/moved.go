@@ -9,14 +9,14 @@ import (
 	"vmctl/vm"
 )
 
-// Bounds of the wait for guests that were given to the peer.
+// Timing of the wait for migrated guests to start on the peer.
 const (
 	startsBound = 30 * time.Second
 	startsLook  = 100 * time.Millisecond
 )
 
-// awaitMoved waits until guests that were given to the peer run there, and says what is
-// to be said of those that do not.
+// waitForMigratedGuests waits until the named guests run on the peer. It returns the state of each
+// guest that is not running by then.
 func (n *Node) awaitMoved(ctx context.Context, moved []string) map[string]string {
 	if len(moved) == 0 {
 		return nil
@@ -28,7 +28,8 @@ func (n *Node) awaitMoved(ctx context.Context, moved []string) map[string]string
 	return movedStates(ctx, moved, peer.VM)
 }
 
-// movedStates asks for each guest until it runs, is not to run, or ctx ends.
+// pollMigratedGuests polls each guest until it is running, turns out to be stopped on purpose, or
+// ctx is done. Running guests are omitted from the result.
 func movedStates(ctx context.Context, moved []string, ask func(context.Context, string) (api.VM, error)) map[string]string {
 	states := map[string]string{}
 	for _, name := range moved {

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestMovedStates: a guest is waited for until it runs on the peer, and one that does not
-// is not said to.
+// TestPollMigratedGuests checks that a guest is polled until it runs on the peer, and that guests
+// that do not run are reported.
 func TestMovedStates(t *testing.T) {
 	asked := map[string]int{}
 	ask := func(ctx context.Context, name string) (api.VM, error) {

@@ -15,8 +15,8 @@ import (
 	"vmctl/vm"
 )
 
-// moving makes a running guest without protection, and begins to move it. To copy its disks
-// would take a minute; moved gives what comes of it.
+// startSlowMigration starts an unprotected guest and begins a migration whose disk copy would take
+// a minute. The returned channel receives the migration's result.
 func (a *agent) moving(t *testing.T) (v api.VM, moved <-chan error) {
 	t.Helper()
 	v = a.stopped(t, "web", written(t, 64<<20), ", protection: {resync_rate: 2M}")
@@ -45,12 +45,13 @@ func (a *agent) moving(t *testing.T) (v api.VM, moved <-chan error) {
 	return v, ended
 }
 
-// TestMoveLeavesAFrozenGuest: a guest without protection has a lease while it is moved, and
-// is frozen when both others are silent. Whoever has moved it is told so, and what to do.
+// TestFailedMigrationReportsFrozenGuest covers an unprotected guest, which holds a lease while it
+// migrates and is frozen if the other voters go silent. The error must say so and explain what to
+// do.
 func TestMoveLeavesAFrozenGuest(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
-	if _, err := a.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"}); err != nil { // b alone gives leases
+	if _, err := a.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"}); err != nil { // only b grants leases
 		t.Fatal(err)
 	}
 	_, moved := a.moving(t)
@@ -65,7 +66,7 @@ func TestMoveLeavesAFrozenGuest(t *testing.T) {
 	})
 }
 
-// TestMoveOfARemovedGuest says that it was removed, and not that it has stopped.
+// TestRemoveDuringMigration checks that the migration reports the guest as removed, not as stopped.
 func TestMoveOfARemovedGuest(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -77,7 +78,8 @@ func TestMoveOfARemovedGuest(t *testing.T) {
 	b.hasNothing(t, v)
 }
 
-// TestMovedGuestThatDoesNotStart can be changed, for that may be what it needs.
+// TestChangeMigratedGuestThatFailsToStart checks that such a guest can be reconfigured, since a
+// change may be the fix.
 func TestMovedGuestThatDoesNotStart(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -90,7 +92,7 @@ func TestMovedGuestThatDoesNotStart(t *testing.T) {
 	if err := os.WriteFile(disks[0], []byte("no image"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a.store(t, func(tx *store.Tx) error { // as it comes from the other node
+	a.store(t, func(tx *store.Tx) error { // simulate a guest that just arrived from the peer
 		row, err := records.Guests.Get(tx, v.UUID)
 		if err != nil {
 			return err
@@ -119,8 +121,8 @@ func TestMovedGuestThatDoesNotStart(t *testing.T) {
 	}
 }
 
-// TestReplicaStaysWhereItsUserMovedTheDisk: on the host that the guest has left, so that a
-// replica can be brought to another directory.
+// TestReplicaStaysInRelocatedDirectory checks that a node keeps a guest's replica in the directory
+// to which the disk was relocated. This is how a user relocates a replica.
 func TestReplicaStaysWhereItsUserMovedTheDisk(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -155,8 +157,8 @@ func TestReplicaStaysWhereItsUserMovedTheDisk(t *testing.T) {
 	}
 }
 
-// TestMoveOfAStoppedGuest: whoever ends a guest in the middle of its move can start it again
-// at once, and nothing of the move is left.
+// TestKillDuringMigration checks that a guest killed during its migration can be restarted
+// immediately, and that the migration leaves nothing behind.
 func TestMoveOfAStoppedGuest(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)

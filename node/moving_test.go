@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-// TestEmptyingIsTold: how far a node is with its guests can be asked while it is emptied.
+// TestDrainProgress checks that the progress of a drain can be queried while it runs.
 func TestEmptyingIsTold(t *testing.T) {
 	t.Parallel()
 	a, _ := pair(t)

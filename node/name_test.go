@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestNameOfAHost: it may have capital letters, and a node's has none.
+// TestHostNameIsLowercased checks that the default node name is the host name in lower case.
 func TestNameOfAHost(t *testing.T) {
-	runtime.LockOSThread() // for good: the thread, whose host is another one, ends with the test
+	runtime.LockOSThread() // never unlocked, so the thread and its UTS namespace end with the test
 	if err := unix.Unshare(unix.CLONE_NEWUTS); err != nil {
 		t.Fatal(err)
 	}

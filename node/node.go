@@ -39,9 +39,9 @@ type Node struct {
 	host     vm.Host
 	platform vm.Platform
 	starts   *vm.Starts
-	memory   vm.Size      // of the host, all of it
-	qemu     string       // version, for people
-	accel    *host.Finder // nil: the user chose the accelerator
+	memory   vm.Size      // total host memory
+	qemu     string       // version, for display
+	accel    *host.Finder // nil if the user chose the accelerator
 	started  time.Time
 	self     *cluster.Self
 
@@ -77,17 +77,18 @@ type Node struct {
 
 	tasks    sync.WaitGroup
 	emptied  emptied
-	emptying sync.Mutex // held while this node is emptied
-	draining sync.Mutex // the same, for maintenance
+	emptying sync.Mutex // held during a drain for shutdown
+	draining sync.Mutex // held during a drain for maintenance
 	endOnce  sync.Once
-	adopted  chan struct{} // closed when running guests are adopted, or after adoptBound
-	left     chan struct{} // closed when the agent shall end because the node was shut down
+	adopted  chan struct{} // closed once running guests are adopted, or after adoptTimeout
+	left     chan struct{} // closed after a node shutdown, to stop the agent
 }
 
-// Run is the agent, from start to stop. ready is called once it serves. Guests
-// run on when it ends.
+// Run runs the agent until ctx is done or the node is shut down. It calls ready once the API is
+// being served. Guests keep running after Run returns, unless the node or its host is shutting
+// down.
 func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
-	if config.Name == "" { // a host may be renamed, its node is what it was
+	if config.Name == "" { // the node keeps its name if the host is renamed
 		config.Name = cluster.NameIn(filepath.Join(config.StateDir, "vmctl.db"))
 	}
 	if err := config.check(); err != nil {
@@ -113,7 +114,8 @@ func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
 	if err := checkMovedState(db, config.StateDir); err != nil {
 		return err
 	}
-	// Now that this agent is the one of its state: one that is refused leaves nothing.
+	// Create these directories only after the state directory is locked, so that a rejected agent
+	// leaves nothing behind.
 	if err := errors.Join(makeDir("runtime-dir", config.RuntimeDir), makeDir("ram-dir", config.RAMDir)); err != nil {
 		return err
 	}
@@ -130,7 +132,7 @@ func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
 	return n.serve(ctx, ready)
 }
 
-// load reads what is stored and builds the rooms, in order of need.
+// load reads the persisted state and builds the agent's components in dependency order.
 func (n *Node) load(ctx context.Context) (err error) {
 	if n.self, err = cluster.CountStart(n.db, n.config.Name); err != nil {
 		return err
@@ -184,7 +186,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	return n.loadCore()
 }
 
-// loadCore makes the lease core of what was persisted.
+// loadCore builds the lease core from the persisted records.
 func (n *Node) loadCore() error {
 	owned, err := n.core.Load(n.config.Name, n.self.Current().Boot)
 	if err != nil {
@@ -199,13 +201,13 @@ func (n *Node) loadCore() error {
 		}
 	}
 	for _, g := range n.guests.List() {
-		g.Change(func(*state.State) {}) // all are known before one is started
+		g.Change(func(*state.State) {}) // wake the guests only after all are loaded
 	}
 	return nil
 }
 
-// serve runs everything until ctx ends, then ends it in reverse. If the host is
-// going down, the guests are given away or stopped before that.
+// serve runs all components until ctx is done, then stops them in reverse order. If the host is
+// shutting down, serve drains the node first.
 func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	socket, err := n.listenAPI()
 	if err != nil {
@@ -220,7 +222,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 		defer peers.Close()
 	}
 
-	// Notifications and the journal outlive everything that records events.
+	// The notifier and the event log must outlive everything that records events.
 	asked, ctx := ctx, context.WithoutCancel(ctx)
 	defer n.journal.FlushHeard()
 	defer task.Start(ctx, n.notifier.Run)()
@@ -260,7 +262,7 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	return err
 }
 
-// runTasks starts what runs until ctx ends.
+// runTasks starts the background goroutines, which run until ctx is done.
 func (n *Node) runTasks(ctx context.Context, peers net.Listener) {
 	n.links = lease.New(ctx, n.members.DialVoter, n.deliver, n.linkChanged, n.log)
 	n.links.Length = n.core.LeaseTime
@@ -305,11 +307,11 @@ func (n *Node) runTasks(ctx context.Context, peers net.Listener) {
 	}
 }
 
-// adoptBound is how long a start waits for guests to be adopted before it says
-// that it is ready.
+// adoptTimeout limits how long startup waits for running guests to be adopted before the agent
+// reports that it is ready.
 const adoptBound = 3 * time.Second
 
-// linkChanged tells the core of the lease link to a voter.
+// linkChanged notifies the lease core that the link to a voter went up or down.
 func (n *Node) linkChanged(to ha.NodeID, up bool) {
 	if other, ok := n.members.Peer(); ok && other.Name == string(to) {
 		if up {
@@ -321,15 +323,15 @@ func (n *Node) linkChanged(to ha.NodeID, up bool) {
 	n.core.Tell(ha.WitnessLink{Up: up})
 }
 
-// Socket is where the API listens.
+// Socket returns the path of the API socket.
 func (n *Node) Socket() string { return n.config.Socket() }
 
-// Healthy says whether the lease core answers within bound.
+// IsHealthy reports whether the lease core responds within timeout.
 func (n *Node) Healthy(ctx context.Context, bound time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
 	return n.core.Inspect(ctx, func(*ha.Core) {}) == nil
 }
 
-// Name is this node's.
+// Name returns the node's name.
 func (n *Node) Name() string { return n.config.Name }

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/service"
 )
 
-// notice records what the lease core has to say: alarms, and why it decided
-// what it did.
+// onCoreNotice handles the lease core's informational actions: alarms, the reasons for its
+// decisions, and guests that it has forgotten.
 func (n *Node) notice(action ha.Action) {
 	switch a := action.(type) {
 	case ha.Alarm:
@@ -26,8 +26,8 @@ func (n *Node) notice(action ha.Action) {
 	}
 }
 
-// raise passes an alarm of the core on. That the peer is silent may have been
-// announced: see pair.Peer.
+// raiseCoreAlarm publishes an alarm of the lease core. An alarm about a silent peer goes through
+// [cluster.Peer], because the peer may have announced its absence.
 func (n *Node) raise(a ha.Alarm) {
 	if a.Kind == ha.AlarmPeer {
 		n.peer.Silent(a.On, a.Text)

@@ -11,8 +11,8 @@ import (
 	"vmctl/node/guest"
 )
 
-// TestUnprotectedSaysWhy: the alarm of a guest without a replica names what the
-// peer announced.
+// TestUnprotectedAlarmIncludesPeerState checks that the alarm for a guest without a replica
+// includes the state that the peer announced.
 func TestUnprotectedSaysWhy(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()

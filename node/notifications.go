@@ -7,7 +7,7 @@ import (
 	"vmctl/node/events"
 )
 
-// notifyTargets shows who hears of events and alarms.
+// notifyTargets returns the delivery status of each notification target.
 func (n *Node) notifyTargets() []api.NotifyTarget {
 	var list []api.NotifyTarget
 	for _, s := range n.notifier.Status() {
@@ -23,7 +23,7 @@ func (n *Node) notifyTargets() []api.NotifyTarget {
 	return list
 }
 
-// NotifyTest implements api.Hosts.
+// NotifyTest implements api.Hosts. It sends a test event to every notification target.
 func (n *Node) NotifyTest(ctx context.Context) ([]api.NotifyTest, error) {
 	if len(n.config.Notify) == 0 {
 		return nil, api.Errorf(api.Conflict, "send a test notification: the config file names no target").

@@ -14,19 +14,18 @@ import (
 	"vmctl/node/api"
 )
 
-// fileSystems are the names of those that a directory for memory is on by mistake.
+// fileSystemNames names the file systems that a misconfigured ram-dir is likely to be on.
 var fileSystems = map[int64]string{
 	unix.EXT4_SUPER_MAGIC: "ext4", unix.XFS_SUPER_MAGIC: "xfs", unix.BTRFS_SUPER_MAGIC: "btrfs", unix.OVERLAYFS_SUPER_MAGIC: "overlay",
 	unix.NFS_SUPER_MAGIC: "nfs", unix.HUGETLBFS_MAGIC: "hugetlbfs", unix.RAMFS_MAGIC: "ramfs",
 }
 
-// checkRAMDir refuses a directory for guests' memory that is not in memory. On a
-// disk it would be written out all the time, a boot of the host would not forget it,
-// and its dirty pages could not be tracked.
-// Nothing is made: what is not there yet will be on the file system of its parent.
+// checkRAMDir rejects a directory for guest RAM that is not on a tmpfs. On a disk the RAM would be
+// written back constantly, would survive a host reboot, and its dirty pages could not be tracked.
+// checkRAMDir creates nothing: if dir does not exist, it checks the nearest existing ancestor.
 //
-// Where guests have their memory already it is only said: without an agent they would
-// freeze, and earlier versions took such a directory.
+// If the directory already holds guest RAM, the problem is only logged. Earlier releases accepted
+// such directories, and the guests would freeze without an agent.
 func checkRAMDir(dir string, log *slog.Logger) error {
 	there := dir
 	for {
@@ -59,17 +58,18 @@ func checkRAMDir(dir string, log *slog.Logger) error {
 		WithHint("Leave out --ram-dir to use /dev/shm, or mount a tmpfs there: mount -t tmpfs -o size=80%% tmpfs %s", dir)
 }
 
-// ramSource is what /proc/mounts calls the tmpfs that the agent mounts.
+// ramMountSource is the source name in /proc/mounts of the tmpfs that the agent mounts.
 const ramSource = "vmctl-ram"
 
-// mountRAMDir gives the default ram-dir a tmpfs with transparent huge pages that can hold all of the
-// host's memory. A directory that has files, or a mount of the user's, stays as it is. The result
-// unmounts the tmpfs if no guest or replica needs it any more.
+// mountRAMDir mounts a tmpfs on the default ram-dir. The tmpfs uses transparent huge pages and can
+// hold all of the host's memory. A directory that contains files or is already a mount point is
+// left alone. The returned function unmounts the agent's tmpfs unless a guest or replica still uses
+// it.
 func mountRAMDir(dir string, log *slog.Logger) (unmount func()) {
 	unmount = func() {
 		mounts, _ := os.ReadFile("/proc/self/mounts")
 		if real, _ := filepath.EvalSymlinks(dir); strings.Contains("\n"+string(mounts), "\n"+ramSource+" "+real+" ") && isEmpty(dir) {
-			_ = unix.Unmount(dir, 0) // one that is busy stays for the next agent
+			_ = unix.Unmount(dir, 0) // a busy mount stays for the next agent
 		}
 	}
 	var here, parent unix.Stat_t
@@ -85,7 +85,7 @@ func mountRAMDir(dir string, log *slog.Logger) (unmount func()) {
 	default:
 		const flags, options = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC, "size=100%,mode=0700"
 		if err = unix.Mount(ramSource, dir, "tmpfs", flags, options+",huge=within_size"); errors.Is(err, unix.EINVAL) {
-			err = unix.Mount(ramSource, dir, "tmpfs", flags, options) // this kernel has no huge pages
+			err = unix.Mount(ramSource, dir, "tmpfs", flags, options) // the kernel lacks huge page support
 		}
 	}
 	if err != nil {

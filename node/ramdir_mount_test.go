@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The tmpfs outlives an agent for as long as it has a guest's memory, and never hides files.
+// TestMountRAMDir checks that the tmpfs outlives an agent while it holds guest RAM, and is never
+// mounted over existing files.
 func TestMountRAMDir(t *testing.T) {
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestRAMDirIsInMemory: a directory for guests' memory that is on no tmpfs is
-// refused, also one that is not there yet, and nothing is made.
+// TestRAMDirMustBeTmpfs checks that a ram-dir outside a tmpfs is rejected even if it does not exist
+// yet, and that the check creates nothing.
 func TestRAMDirIsInMemory(t *testing.T) {
 	root, err := os.MkdirTemp("/dev/shm", "ram-")
 	if err != nil {
@@ -41,10 +41,10 @@ func TestRAMDirIsInMemory(t *testing.T) {
 	}
 }
 
-// TestRAMDirInUse: an agent does not leave guests alone that have their memory in such
-// a directory, as earlier versions let them.
+// TestRAMDirInUse checks that a ram-dir outside a tmpfs is accepted if it already holds guest RAM,
+// as earlier releases allowed.
 func TestRAMDirInUse(t *testing.T) {
-	dir, err := os.MkdirTemp("/var/tmp", "ram-") // not on a tmpfs, other than /tmp
+	dir, err := os.MkdirTemp("/var/tmp", "ram-") // unlike /tmp, not a tmpfs
 	if err != nil {
 		t.Fatal(err)
 	}

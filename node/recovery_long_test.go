@@ -16,8 +16,9 @@ import (
 	"vmctl/node/api"
 )
 
-// A guest that fails on every start is given up after its attempts, stays
-// wanted, also for the next agent, and is started again by its user.
+// TestRecoveryGivesUpAfterAttempts checks that recovery stops after the configured number of failed
+// starts, even across an agent restart. The guest's desired state stays "running", and a user can
+// start it again.
 func TestGivenUpAfterItsAttempts(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -35,7 +36,7 @@ func TestGivenUpAfterItsAttempts(t *testing.T) {
 	if err := syscall.Kill(v.PID, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(os.Rename(disk, disk+".away"), os.Mkdir(disk, 0o700)); err != nil { // which QEMU refuses
+	if err := errors.Join(os.Rename(disk, disk+".away"), os.Mkdir(disk, 0o700)); err != nil { // QEMU rejects a directory
 		t.Fatal(err)
 	}
 	a = nodeRun(t, a.config)
@@ -70,8 +71,8 @@ func TestGivenUpAfterItsAttempts(t *testing.T) {
 	}
 }
 
-// TestLateDiskIsWaitedFor: a disk whose file system is mounted late costs the guest no
-// attempt, and it starts when that is there.
+// TestRecoveryWaitsForMissingDisk checks that a disk on a file system that is mounted late uses up
+// no start attempt, and that the guest starts once the disk appears.
 func TestLateDiskIsWaitedFor(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -91,7 +92,7 @@ func TestLateDiskIsWaitedFor(t *testing.T) {
 	}
 	a = nodeRun(t, a.config)
 	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarms(t), "guest-failed") })
-	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || !strings.Contains(v.Reason, disk) { // one attempt was allowed
+	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || !strings.Contains(v.Reason, disk) { // only one attempt is allowed
 		t.Errorf("it does not wait: %+v, %v", v, err)
 	}
 	if err := os.Rename(disk+".away", disk); err != nil {

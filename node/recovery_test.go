@@ -16,7 +16,8 @@ func (a *agent) make(t *testing.T, spec string) api.VM {
 	return v
 }
 
-// What the peer could not hold beside its own is refused, unless it is forced.
+// TestAdmissionChecksPeerCapacity checks that a protected guest that the peer could not run in
+// addition to its own is refused unless forced.
 func TestAdmissionOfWhatThePeerCannotHold(t *testing.T) {
 	t.Parallel()
 	small := dirs(t, "b")
@@ -28,7 +29,7 @@ func TestAdmissionOfWhatThePeerCannotHold(t *testing.T) {
 		cluster, err := a.Cluster(ctx)
 		return err == nil && cluster.Members[1].MemoryBytes == 600<<20 && cluster.Members[1].Fits != nil && *cluster.Members[1].Fits
 	})
-	const web = "{name: web, memory: 256M, protection: {level: resume}}" // 641 MiB with QEMU's own
+	const web = "{name: web, memory: 256M, protection: {level: resume}}" // 641 MiB including QEMU's overhead
 	want(t, "a guest that b cannot hold", of(a.Create(ctx, []byte(web))), api.Unsafe, "b must run guests with 641MiB of memory, but has only 600MiB")
 	want(t, "its hint", of(a.Create(ctx, []byte(web))), api.Unsafe, "--force")
 	if vms, err := a.VMs(ctx); err != nil || len(vms) != 0 {
@@ -50,7 +51,8 @@ func TestAdmissionOfWhatThePeerCannotHold(t *testing.T) {
 	}
 }
 
-// Orders and homes that cannot be are refused when they are set.
+// TestRecoverySettingsAreValidated checks that invalid start dependencies and home nodes are
+// rejected when they are set.
 func TestRecoveryPlaceIsChecked(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -65,13 +67,13 @@ func TestRecoveryPlaceIsChecked(t *testing.T) {
 	if err := a.Remove(ctx, "db", false); err != nil {
 		t.Fatal(err)
 	}
-	// What was right when it was set does not stand in the way of other changes.
+	// A dependency that was valid when it was set must not block other changes.
 	if _, err := a.Change(ctx, "web", []byte("recovery: {priority: 8}")); err != nil {
 		t.Errorf("a change of something else: %v", err)
 	}
 }
 
-// kinds lists the kinds of a guest's events, oldest first.
+// guestEventKinds returns the kinds of a guest's events, oldest first.
 func (a *agent) kinds(t *testing.T, vm string) (kinds []string) {
 	t.Helper()
 	err := a.Events(t.Context(), api.EventFilter{VM: vm}, func(e api.Event) error {

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestRegister: a guest whose node has lost its database is an alarm, and can be had back
-// as it was.
+// TestRegister checks that a guest whose node lost its database raises an alarm and can be
+// registered again unchanged.
 func TestRegister(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")

@@ -8,7 +8,7 @@ import (
 	"vmctl/node/api"
 )
 
-// forget has an agent lose its database, and is the next one.
+// restartWithoutDatabase stops the agent, deletes its database and returns a new agent.
 func (a *agent) forget(t *testing.T) *agent {
 	t.Helper()
 	a.stop()
@@ -18,7 +18,7 @@ func (a *agent) forget(t *testing.T) *agent {
 	return nodeRun(t, a.config)
 }
 
-// precious creates a guest, and writes something to its disk.
+// createWithData creates a guest and writes a marker to its disk.
 func (a *agent) precious(t *testing.T, spec string) (v api.VM, disk string) {
 	t.Helper()
 	v, err := a.Create(t.Context(), []byte(spec))
@@ -50,8 +50,8 @@ func mac(v api.VM) string {
 	return text
 }
 
-// TestRegisterInPair: a node that was in a cluster asks before it takes a guest back. What
-// the other node knows of it stands.
+// TestRegisterInPair checks that a former cluster member must rejoin before it registers a guest,
+// and that the peer's record of the guest is honored.
 func TestRegisterInPair(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -76,7 +76,7 @@ func TestRegisterInPair(t *testing.T) {
 		seen, err := b.VM(ctx, "web")
 		return err == nil && seen.Owner == "a" && seen.Epoch == v.Epoch && seen.State == "stopped"
 	})
-	if _, err := b.Change(ctx, "web", []byte("memory: 32M")); err != nil { // through the owner
+	if _, err := b.Change(ctx, "web", []byte("memory: 32M")); err != nil { // forwarded to the owner
 		t.Error(err)
 	}
 	if err := b.Remove(ctx, "web", false); err != nil {
@@ -84,8 +84,8 @@ func TestRegisterInPair(t *testing.T) {
 	}
 }
 
-// TestRemoveLost: a guest whose host was replaced, and that nobody has files of any more,
-// can be removed.
+// TestRemoveLostGuest checks that a guest can be removed after its host was replaced and no node
+// has its files.
 func TestRemoveLost(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -111,8 +111,8 @@ func TestRemoveLost(t *testing.T) {
 	})
 }
 
-// TestRegisterOfAnother: files that were copied from another host may be of a guest that
-// runs there.
+// TestRegisterCopiedGuest checks that registering files copied from another host needs
+// confirmation, because the guest may still run there.
 func TestRegisterOfAnother(t *testing.T) {
 	t.Parallel()
 	a, b := startAgent(t, "a"), startAgent(t, "b")

@@ -16,20 +16,20 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// purposeAPI names the connections on which one agent passes requests of the
-// API to the other.
+// purposeAPI identifies connections on which an agent forwards API requests to its peer.
 const purposeAPI = "api"
 
-// ownerBound is how long a request waits for word of whose guest it is about.
+// ownerWaitTimeout limits how long a request waits for its guest's owner to become known.
 const ownerBound = 2 * time.Second
 
-// Route implements api.Router: a guest is its owner's business.
+// Route implements api.Router. It returns a transport to the peer if the peer owns the named guest,
+// or nil if this node should handle the request.
 func (n *Node) Route(name string) (http.RoundTripper, error) {
 	g, err := n.guests.Named(name)
 	if err != nil {
-		return nil, nil // answered here: not found
+		return nil, nil // the local handler reports "not found"
 	}
-	// A guest's record may come a moment before the heartbeat that says whose it is.
+	// A guest's record may arrive shortly before the heartbeat that names its owner.
 	wait, cancel := context.WithTimeout(context.Background(), ownerBound)
 	defer cancel()
 	owner := ""
@@ -44,12 +44,12 @@ func (n *Node) Route(name string) (http.RoundTripper, error) {
 	return n.toPeer(), nil
 }
 
-// toPeer is an HTTP transport to the peer's agent.
+// peerTransport returns an HTTP transport to the peer's agent.
 func (n *Node) toPeer() http.RoundTripper {
 	return &http.Transport{DisableKeepAlives: true, DialContext: dialFor(n.members, purposeAPI)}
 }
 
-// dialFor connects an HTTP transport to the peer.
+// peerDialer returns a DialContext function that connects to the peer for the given purpose.
 func dialFor(members *cluster.Members, purpose string) func(ctx context.Context, _, _ string) (net.Conn, error) {
 	return func(ctx context.Context, _, _ string) (net.Conn, error) {
 		conn, err := members.Dial(ctx, purpose, "", wire.Options{})
@@ -60,7 +60,7 @@ func dialFor(members *cluster.Members, purpose string) func(ctx context.Context,
 	}
 }
 
-// serveAPI answers the peer's requests on one connection.
+// serveAPI serves the API requests that the peer forwards on one connection.
 func (n *Node) serveAPI(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	serveHTTP(service.FromPeer(ctx), conn, n.trail.Forwarded(hello.Node, n.backend().Handler()), n.log)
 }
@@ -86,8 +86,9 @@ func serveHTTP(ctx context.Context, conn *wire.Conn, handler http.Handler, log *
 	_ = server.Close()
 }
 
-// oneConn is a listener with one connection. A hijacked one (a console) is
-// waited for too: its Close ends the listener.
+// singleConnListener is a net.Listener that yields one connection. Further calls to Accept block
+// until the connection is closed, so the server also waits for a hijacked connection such as a
+// console.
 type oneConn struct {
 	conn net.Conn
 	addr net.Addr
@@ -123,11 +124,11 @@ func (c *closing) Close() error {
 	return c.Conn.Close()
 }
 
-// peerIdle is how long a connection to the peer's agent is kept for another call: who waits
-// for a guest asks often, and a new connection costs both hosts milliseconds.
+// peerIdleTimeout is how long an idle connection to the peer's agent is kept for reuse. Callers
+// that wait for a guest poll frequently, and each new connection costs both hosts milliseconds.
 const peerIdle = time.Second
 
-// peerClient calls the peer's agent.
+// peerClient returns an API client for the peer's agent.
 func (n *Node) peerClient() *api.Client {
 	other, _ := n.members.Peer()
 	return api.NewRemoteClient(other.Name, &http.Transport{IdleConnTimeout: peerIdle, DialContext: dialFor(n.members, purposeAPI)})

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestRemoveWhileItIsStarted: a guest that is being started is removed only by force,
-// and then does not run on without anybody knowing of it.
+// TestRemoveWhileStarting checks that a starting guest can be removed only by force, and that no
+// orphaned QEMU remains.
 func TestRemoveWhileItIsStarted(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -36,8 +36,8 @@ func TestRemoveWhileItIsStarted(t *testing.T) {
 	wantNothingOf(t, a, v.UUID)
 }
 
-// TestRemoveFrozen: of a guest that is removed before this agent could adopt it, for
-// it is frozen until there is a lease, no process stays.
+// TestRemoveFrozen checks that removing a frozen guest leaves no process, although the agent cannot
+// adopt the guest without a lease.
 func TestRemoveFrozen(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)

@@ -8,8 +8,8 @@ import (
 	"vmctl/store"
 )
 
-// TestRemovalCutOff: a removal that the end of an agent cut off is gone on with by the
-// next one, wherever it stood.
+// TestInterruptedRemoval checks that the next agent completes a removal that was interrupted at
+// either step.
 func TestRemovalCutOff(t *testing.T) {
 	t.Parallel()
 	for name, half := range map[string]func(*store.Tx, string) error{
@@ -55,7 +55,7 @@ func TestRemovalCutOff(t *testing.T) {
 	}
 }
 
-// wantNothingOf checks that a removed guest, the only one, has left nothing.
+// wantFullyRemoved checks that the node's only guest left no process, file or record behind.
 func wantNothingOf(t *testing.T, a *agent, uuid string) {
 	t.Helper()
 	if left := qemus(t, uuid, 0); len(left) > 0 {

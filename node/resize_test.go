@@ -13,8 +13,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// TestResizeStopped makes disks of a guest that does not run larger, from the other
-// node too; what is refused changes nothing.
+// TestResizeStopped grows the disks of a stopped guest through either node, and checks that a
+// rejected resize changes nothing.
 func TestResizeStopped(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -33,9 +33,9 @@ func TestResizeStopped(t *testing.T) {
 		on         *agent
 		disk, size string
 		force      bool
-		code       api.Code // empty: it is done
+		code       api.Code // empty for success
 		say        string
-		is, spec   vm.Size // afterwards
+		is, spec   vm.Size // actual and configured size afterwards
 	}{
 		{a, "r", "20M", false, "", "", 20 * vm.MiB, 20 * vm.MiB},
 		{a, "r", "20M", false, "", "", 20 * vm.MiB, 20 * vm.MiB},
@@ -90,7 +90,7 @@ func TestResizeStopped(t *testing.T) {
 	}
 }
 
-// specSize is how large the node's spec of a guest says that a disk is.
+// specSize returns the size of a disk in the node's copy of the guest's spec.
 func (a *agent) specSize(t *testing.T, name, diskName string) vm.Size {
 	t.Helper()
 	v, err := a.VM(t.Context(), name)

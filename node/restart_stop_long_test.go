@@ -12,8 +12,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestStopWhileItIsStarted: a guest that is stopped while its policy starts it again is
-// stopped when that is said, not up a moment later.
+// TestStopWhileRestarting checks that a guest stopped while its restart policy is starting it is
+// down when the command returns, and stays down.
 func TestStopWhileItIsStarted(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -41,7 +41,7 @@ func TestStopWhileItIsStarted(t *testing.T) {
 	}
 }
 
-// endAfter ends what a failed test leaves of a guest that no agent knows any more.
+// killQEMUOnCleanup kills any QEMU process of the guest that a failed test leaves behind.
 func endAfter(t *testing.T, uuid string) {
 	t.Cleanup(func() {
 		for _, pid := range qemus(t, uuid, 0) {
@@ -50,9 +50,9 @@ func endAfter(t *testing.T, uuid string) {
 	})
 }
 
-// TestBrokenOff: a user who does not wait for a start, or for the stop of what is being
-// started, leaves no guest behind that runs and is not wanted; one who does not wait for
-// a stop that the guest ignores can take it back.
+// TestCanceledRequests checks that canceling a start, or a kill of a starting guest, leaves no
+// guest running against its desired state. It also checks that a canceled stop that the guest
+// ignores can be undone by a start.
 func TestBrokenOff(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -89,10 +89,11 @@ func TestBrokenOff(t *testing.T) {
 		if rounds == 30 {
 			t.Fatal("no start could be broken off")
 		}
-		if rounds == 3 { // on a busy host it is up before its process is found
+		if rounds == 3 { // on a busy host the guest is up before its process is found
 			begun = wished
 		}
-		// It was up before its user had left, though he may not have heard of that.
+		// The guest was up before the request was canceled, although the client may not have seen
+		// the reply.
 		if _, err := a.Act(ctx, "web", api.Kill, 0); err != nil && api.AsError(err).Code != api.Conflict {
 			t.Fatal(err)
 		}
@@ -112,14 +113,13 @@ func TestBrokenOff(t *testing.T) {
 	if _, err = a.Act(ctx, "web", api.Start, 0); err != nil {
 		t.Fatal(err)
 	}
-	_ = breakOff(api.Stop, unwanted) // it has no system that could obey
+	_ = breakOff(api.Stop, unwanted) // the guest has no OS to handle the power button
 	if v, err = a.Act(ctx, "web", api.Start, 0); err != nil || !v.Run || v.State != "running" {
 		t.Errorf("a stop that was taken back: %s, wanted %t, %v", v.State, v.Run, err)
 	}
 }
 
-// TestChangeWhileItIsStarted: the hardware of a guest that is being started does not
-// change under it.
+// TestChangeWhileStarting checks that the hardware of a starting guest cannot be changed.
 func TestChangeWhileItIsStarted(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -142,12 +142,12 @@ func TestChangeWhileItIsStarted(t *testing.T) {
 	want(t, "change a guest that is being started", of(a.Change(ctx, "web", []byte("{memory: 96M}"))), api.Conflict, "only while it is stopped")
 }
 
-// TestShutdownWhileOneIsStarted: a node that is shut down does not leave the guest on
-// that was being started.
+// TestShutdownWhileGuestStarts checks that a node shutdown also stops a guest that was still
+// starting.
 func TestShutdownWhileOneIsStarted(t *testing.T) {
 	t.Parallel()
 	config := dirs(t, "a")
-	config.ShutdownTimeout = 10 * time.Second // it has no system that could obey
+	config.ShutdownTimeout = 10 * time.Second // the guest has no OS to handle the power button
 	a := nodeRun(t, config)
 	ctx := t.Context()
 	v, err := a.Create(ctx, []byte("{name: web, memory: 64M}"))

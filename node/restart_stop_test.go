@@ -13,7 +13,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestKillWhileItShutsDown does not wait for a guest that ignores its power button.
+// TestKillDuringStop checks that a kill does not wait for a pending stop of a guest that ignores
+// its power button.
 func TestKillWhileItShutsDown(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
@@ -38,7 +39,7 @@ func TestKillWhileItShutsDown(t *testing.T) {
 	}
 }
 
-// qemus are the processes of a guest, but for one.
+// qemuPIDs returns the PIDs of the guest's QEMU processes, omitting except.
 func qemus(t *testing.T, uuid string, but int) (pids []int) {
 	t.Helper()
 	files, err := filepath.Glob("/proc/[0-9]*/cmdline")

@@ -31,7 +31,7 @@ func BenchmarkDefinedGuests(b *testing.B) {
 	nodes := []*benchAgent{newBenchAgent(b, "a"), newBenchAgent(b, "b")}
 	a := nodes[0]
 	formPair(b, a, nodes[1])
-	const created = 8 // of each count by the API; the others are copies
+	const created = 8 // guests created through the API per step; the rest are cloned
 	defined := 0
 	create := func(b *testing.B) (each time.Duration) {
 		began := time.Now()
@@ -87,15 +87,15 @@ func BenchmarkDefinedGuests(b *testing.B) {
 	}
 }
 
-// knowsAll reports whether a node lists that many stopped guests. The peer's guests are unknown
-// without its answer.
+// listsAllGuests reports whether the node lists count guests, all stopped. The peer's guests count
+// as stopped only once the peer has responded.
 func knowsAll(a *benchAgent, count int) bool {
 	list, err := a.VMs(context.Background())
 	return err == nil && len(list) == count && !slices.ContainsFunc(list, func(v api.VM) bool { return v.State != "stopped" })
 }
 
-// cloneGuests copies the node's own guests in its database, which is much quicker than creating
-// them. The peer and the witness learn of the copies as usual.
+// cloneGuests duplicates the node's own guests directly in its database, which is much faster than
+// creating them. The peer and the witness learn of the copies as usual.
 func (a *benchAgent) cloneGuests(b *testing.B, count int) {
 	a.stop()
 	db, err := store.Open(filepath.Join(a.config.StateDir, "vmctl.db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
@@ -128,7 +128,7 @@ type benchAgent struct {
 }
 
 func newBenchAgent(b *testing.B, name string) *benchAgent {
-	root, err := os.MkdirTemp("", "n") // short, for sockets
+	root, err := os.MkdirTemp("", "n") // a short path, for sockets
 	succeed(b, err)
 	ram, err := os.MkdirTemp("/dev/shm", "n")
 	succeed(b, err)
@@ -140,7 +140,7 @@ func newBenchAgent(b *testing.B, name string) *benchAgent {
 	return a
 }
 
-// start returns when the agent is ready.
+// start starts the agent and returns when it is ready.
 func (a *benchAgent) start(b *testing.B) {
 	a.Client = api.NewClient(a.config.Socket())
 	stop := serveUntilStopped(b, func(ctx context.Context, ready func()) error {

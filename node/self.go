@@ -16,7 +16,7 @@ import (
 	"vmctl/vm/network"
 )
 
-// backend is the agent as the API sees it.
+// backend returns the implementations behind the API's routes.
 func (n *Node) backend() *api.Backend {
 	return &api.Backend{
 		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &service.DiskMover{Commands: n.commands}, Holder: &service.Holder{Commands: n.commands},
@@ -31,12 +31,13 @@ func (n *Node) backend() *api.Backend {
 	}
 }
 
-// measuresOf says how this node and its guests are.
+// newMeasures returns the source of metrics for this node and its guests.
 func measuresOf(n *Node) *service.Measures {
 	return &service.Measures{Commands: service.Beside{Commands: n.commands}}
 }
 
-// describeSelf is what this node says of itself to the peer.
+// advertisedInfo returns the capabilities, resources and guest states that this node advertises to
+// the peer.
 func (n *Node) describeSelf() cluster.Info {
 	info := cluster.Info{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.Maintenance() || n.down(), Running: []string{}, Standbys: map[string]records.Standby{}, Fallbacks: map[string]records.Fallback{}, Lacks: map[string]string{}}
 	info.Alarm, _ = n.alarms.Standing()
@@ -69,7 +70,7 @@ func (n *Node) describeSelf() cluster.Info {
 	return info
 }
 
-// describe is what people see of this node.
+// describe returns the node's status for the API.
 func (n *Node) describe() api.Node {
 	own := 0
 	for _, g := range n.guests.List() {

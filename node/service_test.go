@@ -20,7 +20,7 @@ import (
 	"vmctl/node/events"
 )
 
-// ear is a webhook that notes what it hears.
+// webhookRecorder is a webhook server that records the notifications it receives.
 type ear struct {
 	*httptest.Server
 	mu    sync.Mutex
@@ -50,14 +50,14 @@ func (e *ear) has(word string) func() bool {
 	}
 }
 
-// all is what it heard.
+// all returns the received notifications, separated by spaces.
 func (e *ear) all() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return strings.Join(e.heard, " ")
 }
 
-// alarms lists the kinds that a node shows.
+// alarmKinds returns the kinds of the node's active alarms.
 func (a *agent) alarms(t *testing.T) (kinds []string) {
 	t.Helper()
 	status, err := a.Status(t.Context())
@@ -70,7 +70,7 @@ func (a *agent) alarms(t *testing.T) (kinds []string) {
 	return kinds
 }
 
-// eventKinds lists the kinds of events that a node has recorded.
+// eventKinds returns the kinds of the events that the node has recorded.
 func (a *agent) eventKinds(t *testing.T) (kinds []string) {
 	t.Helper()
 	err := a.Events(t.Context(), api.EventFilter{}, func(e api.Event) error {
@@ -83,7 +83,7 @@ func (a *agent) eventKinds(t *testing.T) (kinds []string) {
 	return kinds
 }
 
-// hear waits until both nodes hear each other.
+// waitForPeers waits until each agent reports both nodes as reachable.
 func hear(t *testing.T, agents ...*agent) {
 	t.Helper()
 	for _, n := range agents {
@@ -94,9 +94,9 @@ func hear(t *testing.T, agents ...*agent) {
 	}
 }
 
-// TestNotifications: a webhook and a program hear of a peer that fails and of
-// its return, from an agent that has a target which hangs, too; the node shows
-// how each target fares, and a test says which one fails.
+// TestNotifications checks that a webhook and a program are notified of the peer's failure and
+// return, even though another target hangs. It also checks the per-target status and that a test
+// notification identifies the failing targets.
 func TestNotifications(t *testing.T) {
 	t.Parallel()
 	ear := newEar(t)
@@ -145,8 +145,8 @@ func TestNotifications(t *testing.T) {
 	want(t, "a test without targets", of(b.NotifyTest(t.Context())), api.Conflict, "notify")
 }
 
-// TestNotificationsAfterARestart: what a target had not got when the agent was
-// stopped it gets from the next one, and nothing twice.
+// TestNotificationsAfterRestart checks that the next agent delivers pending notifications, and
+// delivers none twice.
 func TestNotificationsAfterARestart(t *testing.T) {
 	t.Parallel()
 	var away atomic.Bool
@@ -172,7 +172,7 @@ func TestNotificationsAfterARestart(t *testing.T) {
 	create(a, "one")
 	a.stop()
 	away.Store(false)
-	for _, name := range []string{"two", "three"} { // it has heard all when it hears of the last
+	for _, name := range []string{"two", "three"} { // delivery is ordered, so the last event implies the others
 		a = nodeRun(t, config)
 		create(a, name)
 		eventually(t, name+" to be told", ear.has(name+"/guest-created"))
@@ -188,7 +188,7 @@ func TestNotifyThatCannotWork(t *testing.T) {
 	t.Parallel()
 	config := dirs(t, "a")
 	config.Notify = events.Config{{Exec: filepath.Join(t.TempDir(), "none")}}
-	a := nodeRun(t, config) // a program that is not there costs nobody his guests
+	a := nodeRun(t, config) // a missing program must not keep the agent from starting
 	if status, err := a.Status(t.Context()); err != nil || len(status.Node.Alarms) != 1 || !strings.Contains(status.Node.Alarms[0].Text, "notify: target 1: find the program") {
 		t.Errorf("%+v, %v", status.Node.Alarms, err)
 	}
@@ -211,7 +211,8 @@ func TestNotifyThatCannotWork(t *testing.T) {
 	}
 }
 
-// TestGuestsOfANode: those of the peer are known, and not this node's.
+// TestGuestCountExcludesPeer checks that a node lists the peer's guests but does not count them as
+// its own.
 func TestGuestsOfANode(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -224,7 +225,7 @@ func TestGuestsOfANode(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(there.VMs) == 0 {
-			continue // not told yet
+			continue // not yet synchronized
 		}
 		here, err := b.Status(t.Context())
 		if err != nil || there.Node.Guests != 0 || here.Node.Guests != 1 {
@@ -234,9 +235,9 @@ func TestGuestsOfANode(t *testing.T) {
 	}
 }
 
-// TestMaintenanceOfANode: it lasts over a start of the agent, the peer is told
-// and takes the node's absence for no failure, and nothing is made, started or
-// handed over where it is on.
+// TestMaintenanceMode checks that maintenance persists across an agent restart and that the peer
+// does not treat the node's absence as a failure. A node in maintenance does not create, start or
+// receive guests.
 func TestMaintenanceOfANode(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -247,14 +248,14 @@ func TestMaintenanceOfANode(t *testing.T) {
 	if _, err := a.Maintenance(ctx, true); err != nil {
 		t.Fatal(err)
 	}
-	report, err := b.Maintenance(ctx, true) // where to?
+	report, err := b.Maintenance(ctx, true) // there is no node to drain to
 	if err != nil || !report.On || len(report.Stay) != 0 || len(report.Stopped) != 1 || !strings.Contains(report.Stopped[0].Reason, "a is in maintenance") {
 		t.Errorf("%+v, %v", report, err)
 	}
 	if _, err := a.Maintenance(ctx, false); err != nil {
 		t.Fatal(err)
 	}
-	// The peer was told before the command returned.
+	// The peer was notified before the command returned.
 	if got := a.alarms(t); !slices.Equal(got, []string{"peer-maintenance"}) {
 		t.Errorf("the peer shows %q", got)
 	}
@@ -276,7 +277,7 @@ func TestMaintenanceOfANode(t *testing.T) {
 	if err != nil || !status.Node.Maintenance {
 		t.Errorf("after a start of the agent: %+v, %v", status.Node, err)
 	}
-	report, err = a.Maintenance(ctx, true) // both at once
+	report, err = a.Maintenance(ctx, true) // both nodes in maintenance
 	if err != nil || len(report.Moved) != 0 {
 		t.Errorf("%+v, %v", report, err)
 	}
@@ -298,8 +299,8 @@ func TestMaintenanceOfANode(t *testing.T) {
 	}
 }
 
-// TestShutdownOfANode: the agent ends with the command that empties the node,
-// and the peer takes that for no failure, either.
+// TestNodeShutdown checks that the agent exits after the shutdown command, and that the peer does
+// not treat this as a failure.
 func TestShutdownOfANode(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -324,7 +325,7 @@ func TestShutdownOfANode(t *testing.T) {
 	}
 }
 
-// power is a host that is, or is not, going down.
+// fakeServiceManager simulates a host that is or is not shutting down.
 type power struct {
 	stopping bool
 	mu       sync.Mutex
@@ -339,8 +340,8 @@ func (p *power) Extend(time.Duration) {
 }
 func (p *power) StopService(context.Context) (bool, error) { return false, nil }
 
-// TestStopOfTheHost: an agent that is ended with its host says so to the peer;
-// one that is ended alone does not.
+// TestHostShutdownIsAnnounced checks that the agent notifies the peer when its host shuts down, but
+// not when only the agent stops.
 func TestStopOfTheHost(t *testing.T) {
 	t.Parallel()
 	for _, stopping := range []bool{false, true} {
@@ -358,8 +359,8 @@ func TestStopOfTheHost(t *testing.T) {
 	}
 }
 
-// TestKeptDisks: what a former owner kept is seen on both nodes, and removed
-// through either of them.
+// TestDivergedDisks checks that diverged disks are listed on both nodes and can be removed through
+// either.
 func TestKeptDisks(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -372,7 +373,7 @@ func TestKeptDisks(t *testing.T) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := a.Maintenance(ctx, false); err != nil { // the nodes compare now
+	if _, err := a.Maintenance(ctx, false); err != nil { // forces a state exchange
 		t.Fatal(err)
 	}
 	eventually(t, "both to show it", func() bool {

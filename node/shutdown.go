@@ -19,32 +19,31 @@ import (
 	"vmctl/snapshot/checkpoint"
 )
 
-// Bounds of a planned shutdown.
+// Limits of a planned shutdown.
 const (
-	leaveBound = 2 * time.Minute        // all of it, unless the configuration says otherwise
-	leaveAtOne = 4                      // guests that are handed over or stopped at a time
-	copyJudged = 3 * time.Second        // after which it is known how long a copy will take
-	extendBy   = 20 * time.Second       // how long the service manager waits for the next word
-	stopMargin = 5 * time.Second        // of the bound, at most, kept for ending QEMU by force
-	tellBound  = 300 * time.Millisecond // for notifications when the agent stops
-	tellLast   = 3 * time.Second        // and when the node is shut down
+	leaveBound = 2 * time.Minute        // for the whole drain
+	leaveAtOne = 4                      // guests switched over or stopped at a time
+	copyJudged = 3 * time.Second        // until a copy's time estimate is trusted
+	extendBy   = 20 * time.Second       // stop timeout extension requested from systemd
+	stopMargin = 5 * time.Second        // maximum time reserved for killing QEMU
+	tellBound  = 300 * time.Millisecond // for notifications when only the agent stops
+	tellLast   = 3 * time.Second        // for notifications and each final step of a node shutdown
 )
 
-// HostPower is what the agent must know of the host's own power and asks of who
-// runs it.
+// ServiceManager is the agent's interface to the init system.
 type HostPower interface {
-	// Stopping says whether the host is shutting down.
+	// IsStopping reports whether the host is shutting down.
 	Stopping(ctx context.Context) bool
-	// Extend asks the service manager to wait as long for the end of this process.
+	// ExtendTimeout asks the service manager to wait d longer for this process to exit.
 	Extend(d time.Duration)
-	// StopService asks the service manager not to start the agent again, and to
-	// end this process; false: there is no such manager.
+	// StopService asks the service manager to stop this process and not restart it. It returns
+	// false if the process is not a managed service.
 	StopService(ctx context.Context) (bool, error)
 }
 
-// Shutdown implements api.Hosts: this node gives its protected guests to the
-// peer, stops the others, and then its agent ends. The users' wishes that they
-// run stand: what stays here starts again with the next agent.
+// Shutdown implements api.Hosts. It migrates running guests to the peer, stops those that cannot be
+// migrated, and then stops the agent. The guests' desired state is unchanged, so guests left on
+// this node start again with the next agent.
 func (n *Node) Shutdown(ctx context.Context) (api.Shutdown, error) {
 	report, err := n.empty(ctx, "because a user asked for it")
 	if err != nil {
@@ -55,12 +54,13 @@ func (n *Node) Shutdown(ctx context.Context) (api.Shutdown, error) {
 	return report, nil
 }
 
-// empty empties this node within its bound. It can be called again.
+// drainForShutdown migrates or stops all running guests within the shutdown timeout. It may be
+// called more than once.
 func (n *Node) empty(ctx context.Context, cause string) (api.Shutdown, error) {
 	n.emptying.Lock()
 	defer n.emptying.Unlock()
 	bound := cmp.Or(n.config.ShutdownTimeout, leaveBound)
-	// What is begun is finished, whoever still waits for it.
+	// Finish the drain even if the caller stops waiting.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), bound)
 	defer cancel()
 	defer task.Start(ctx, n.extend)()
@@ -70,16 +70,16 @@ func (n *Node) empty(ctx context.Context, cause string) (api.Shutdown, error) {
 		return report, err
 	}
 	defer n.emptied.over()
-	for _, g := range n.guests.List() { // the host does not wait for a slow move
+	for _, g := range n.guests.List() { // lift rate limits: the host will not wait
 		g.Protect.Pacer.Change(func(p *checkpoint.Pace) { p.Rate = 0 })
 	}
 	refusal := n.askPeer(ctx)
 	copyUntil := time.Now().Add(bound / 2)
 	tried := map[string]bool{}
-	for { // one may have been starting while the others were given away
+	for { // a guest may finish starting during the drain
 		var todo []*guest.Guest
 		for _, g := range n.guests.List() {
-			// Nothing is started any more, but for what has begun.
+			// No new starts are admitted, but wait for a start in progress.
 			_ = g.Await(ctx, func(s *state.State) bool { return !s.Starting })
 			if g.IsMine() && g.IsRunning() && !tried[g.ID] {
 				todo, tried[g.ID] = append(todo, g), true
@@ -95,8 +95,8 @@ func (n *Node) empty(ctx context.Context, cause string) (api.Shutdown, error) {
 	return report, nil
 }
 
-// emptyAll moves guests away, or shuts them down, some at a time. Those that have to be
-// copied first do not hold the others up.
+// drainGuests migrates or shuts down the guests, several at a time. Guests that must be copied
+// first do not delay the others.
 func (n *Node) emptyAll(ctx context.Context, todo []*guest.Guest, refusal error, copyUntil time.Time, report *api.Shutdown) {
 	n.emptied.more(len(todo))
 	var mu sync.Mutex
@@ -105,7 +105,8 @@ func (n *Node) emptyAll(ctx context.Context, todo []*guest.Guest, refusal error,
 	for _, g := range todo {
 		parts.Go(func() {
 			why := refusal
-			// One that is paused would have to go on to be shut down for the peer.
+			// Live-migrate a paused guest with disk-only protection: a switchover would have to
+			// unpause the guest to shut it down.
 			copied := isCopied(g)
 			if why == nil && (!copied || service.Boots(g) && service.Paused(g)) {
 				copies <- struct{}{}
@@ -122,7 +123,7 @@ func (n *Node) emptyAll(ctx context.Context, todo []*guest.Guest, refusal error,
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
-			case g.Now().Gone: // by its user's word
+			case g.Now().Gone: // removed by the user
 			case moved:
 				report.Moved = append(report.Moved, g.Name())
 			case err == nil:
@@ -135,7 +136,8 @@ func (n *Node) emptyAll(ctx context.Context, todo []*guest.Guest, refusal error,
 	parts.Wait()
 }
 
-// copyAway moves a guest of which the peer has no complete copy, if that can be done in time.
+// migrateBefore migrates a guest that has no complete copy on the peer. It gives up at the
+// deadline, or as soon as the estimate shows that the deadline will be missed.
 func (n *Node) copyAway(ctx context.Context, g *guest.Guest, until time.Time) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -155,7 +157,8 @@ func (n *Node) copyAway(ctx context.Context, g *guest.Guest, until time.Time) er
 
 var errNoTime = errors.New("there was no time to copy it to the peer")
 
-// tooSlow says whether a copy that needs so many seconds more, 0 if that is not known, is given up.
+// checkCopyFits returns an error if a copy that needs the given number of seconds cannot finish in
+// the time left. Zero seconds means that there is no estimate.
 func tooSlow(seconds float64, left time.Duration) error {
 	switch {
 	case seconds <= left.Seconds():
@@ -166,8 +169,9 @@ func tooSlow(seconds float64, left time.Duration) error {
 	return fmt.Errorf("%w, which would take %v more", errNoTime, time.Duration(seconds)*time.Second)
 }
 
-// emptyOf hands one guest over, unless it is known why not, or shuts it down; how says why
-// and which.
+// switchOverOrStop switches one guest over to the peer, unless switchoverErr already rules that
+// out. If the guest cannot be switched over, it is shut down, and reason describes how it stopped
+// and why.
 func (n *Node) emptyOf(ctx context.Context, g *guest.Guest, why error) (moved bool, how string, err error) {
 	if why == nil && g.IsMine() {
 		why = g.HandOver(ctx)
@@ -181,12 +185,12 @@ func (n *Node) emptyOf(ctx context.Context, g *guest.Guest, why error) (moved bo
 	if m == nil {
 		return !g.IsMine(), "it has stopped", nil
 	}
-	g.Change(func(s *state.State) { s.Handing = true }) // it is not started again here
+	g.Change(func(s *state.State) { s.Handing = true }) // prevents a restart on this node
 	bound := service.StopBound
 	if deadline, ok := ctx.Deadline(); ok {
 		bound = min(bound, powerdownBound(time.Until(deadline), cmp.Or(n.config.ShutdownTimeout, leaveBound)))
 	}
-	// Beyond the bound it is ended by force: the host goes down whatever it does.
+	// QEMU is killed after the timeout, because the host goes down regardless.
 	ended, err := m.Shutdown(context.WithoutCancel(ctx), bound)
 	if err != nil {
 		return false, "", fmt.Errorf("it could not be handed over (%w) and could not be stopped: %w", why, err)
@@ -196,13 +200,14 @@ func (n *Node) emptyOf(ctx context.Context, g *guest.Guest, why error) (moved bo
 	return false, how, nil
 }
 
-// powerdownBound is how much of the time that is left a guest has to shut itself down, of a
-// whole that may be as short as its user likes: the rest is for ending QEMU by force.
+// powerdownTimeout returns how much of the remaining time a guest gets to shut down cleanly. The
+// rest is reserved for killing QEMU. The reserve scales with total, the configured shutdown
+// timeout, which may be very short.
 func powerdownBound(left, whole time.Duration) time.Duration {
 	return max(left-min(stopMargin, whole/10), left/2, 0)
 }
 
-// extend keeps the service manager waiting while the node is emptied.
+// extendStopTimeout keeps extending the service manager's stop timeout until ctx is done.
 func (n *Node) extend(ctx context.Context) {
 	ticker := time.NewTicker(extendBy / 4)
 	defer ticker.Stop()
@@ -216,11 +221,12 @@ func (n *Node) extend(ctx context.Context) {
 	}
 }
 
-// down says whether this node is being shut down: nothing is started here.
+// isShuttingDown reports whether this node is shutting down, in which case no guest may start on
+// it.
 func (n *Node) down() bool { return n.self.Current().Down }
 
-// hostStops empties the node if the host is shutting down, and says whether it
-// is. A stop of the agent alone leaves the guests running.
+// drainIfHostStopping drains the node if the node or its host is shutting down, and reports whether
+// that is the case. Stopping only the agent leaves the guests running.
 func (n *Node) hostStops() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), tellLast)
 	defer cancel()
@@ -233,7 +239,7 @@ func (n *Node) hostStops() bool {
 	return true
 }
 
-// stopService ends the agent for good: a service manager would start it again.
+// stopService stops the agent's service, which the service manager would otherwise restart.
 func (n *Node) stopService() {
 	ctx, cancel := context.WithTimeout(context.Background(), tellLast)
 	defer cancel()
@@ -242,14 +248,15 @@ func (n *Node) stopService() {
 	}
 }
 
-// endCalls lets the answer to the call that ends the agent go out.
+// finishRequests shuts the API server down gracefully, so that the shutdown request gets its
+// response.
 func endCalls(server *http.Server) {
 	ctx, cancel := context.WithTimeout(context.Background(), tellLast)
 	defer cancel()
 	_ = server.Shutdown(ctx)
 }
 
-// lastWords lets notifications go out that targets take at once.
+// flushNotifications waits briefly for pending notifications to be delivered.
 func (n *Node) lastWords() {
 	bound := tellBound
 	if n.down() {

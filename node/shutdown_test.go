@@ -6,12 +6,13 @@ import (
 	"time"
 )
 
-// TestPowerdownBound: a guest has time to shut itself down, however short the whole is.
+// TestPowerdownTimeout checks that a guest gets time to shut down cleanly, however short the
+// shutdown timeout is.
 func TestPowerdownBound(t *testing.T) {
 	for _, c := range []struct{ left, whole, want time.Duration }{
 		{2 * time.Second, 2 * time.Second, 1800 * time.Millisecond},
 		{2 * time.Minute, 2 * time.Minute, 115 * time.Second},
-		{4 * time.Second, 2 * time.Minute, 2 * time.Second}, // a handover took the rest
+		{4 * time.Second, 2 * time.Minute, 2 * time.Second}, // a switchover used the rest
 		{-time.Second, 2 * time.Minute, 0},
 	} {
 		if got := powerdownBound(c.left, c.whole); got != c.want {
@@ -20,7 +21,7 @@ func TestPowerdownBound(t *testing.T) {
 	}
 }
 
-// TestTooSlow: the reason is the same whether the deadline or an estimate comes first.
+// TestCheckCopyFits checks that a missed deadline and a too-long estimate give the same reason.
 func TestTooSlow(t *testing.T) {
 	for _, c := range []struct {
 		seconds float64

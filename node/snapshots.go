@@ -10,22 +10,22 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// purposeSnapshots names the connections on which one node writes to, and reads from, the
-// snapshots of the other.
+// purposeSnapshots identifies connections on which a node reads and writes the peer's snapshot
+// store.
 const purposeSnapshots = "snapshots"
 
-// idleSnapshots is how long such a connection is kept for the next request.
+// snapshotIdleTimeout is how long an idle snapshot connection is kept for reuse.
 const idleSnapshots = 30 * time.Second
 
-// bothSnapshots has each node use those of the other.
+// snapshotSharing gives each node access to the other's snapshot store.
 type bothSnapshots struct{ *Node }
 
-// peer is the other node's side.
+// peer returns a client for the peer's snapshot store.
 func (n bothSnapshots) peer() *backup.Peer {
 	return &backup.Peer{Name: n.other, Transport: &http.Transport{DialContext: dialFor(n.members, purposeSnapshots), IdleConnTimeout: idleSnapshots}}
 }
 
-// other is the other node, if it answers and keeps snapshots.
+// peerName returns the peer's name, or "" if there is no reachable peer that supports snapshots.
 func (n bothSnapshots) other() string {
 	other, paired := n.members.Peer()
 	if said, _ := n.exchange.Said(); !paired || !said.Snapshots || !n.core.PeerHeard() {
@@ -34,9 +34,9 @@ func (n bothSnapshots) other() string {
 	return other.Name
 }
 
-// serve has the peer use those of this node.
+// serve serves this node's snapshot store to the peer on one connection.
 func (n bothSnapshots) serve(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
-	if _, err := n.snapshots.Shelf(ctx); err != nil { // makes the place if there is none yet
+	if _, err := n.snapshots.Shelf(ctx); err != nil { // creates the store on first use
 		n.log.Warn("cannot open the snapshots of this node for the peer", "error", err)
 		conn.Close()
 		return

@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	// alarmSpace stands while little is left where guests' disks are. It comes before
-	// guests stand still for want of space, and replicas fall behind.
+	// alarmDiskLow is active while a file system with guest disks is low on space. It warns before
+	// guests are paused and replicas become outdated for lack of space.
 	alarmSpace = "disk-low"
 	spaceEvery = time.Second
-	// mostLow is what is always enough, however large the file system.
+	// maxLowSpaceThreshold caps the alarm threshold on large file systems.
 	mostLow = 10 << 30
 )
 
-// spaceLow says whether that is so: below a twentieth, until there is a fifth more
-// than that.
+// isSpaceLow reports whether free space is below 5% of total, capped at maxLowSpaceThreshold. If
+// space was already low, the threshold is 20% higher so that the alarm does not flap.
 func spaceLow(free, total int64, was bool) bool {
 	bound := min(total/20, mostLow)
 	if was {
@@ -31,7 +31,7 @@ func spaceLow(free, total int64, was bool) bool {
 	return free < bound
 }
 
-// watchSpace raises and ends the alarm until ctx ends.
+// watchSpace updates alarmDiskLow until ctx is done.
 func (n *Node) watchSpace(ctx context.Context) {
 	low := map[string]bool{}
 	task.Every(ctx, spaceEvery, func() {
@@ -39,7 +39,7 @@ func (n *Node) watchSpace(ctx context.Context) {
 		for _, dir := range n.diskDirectories() {
 			free, total, err := disk.Space(dir)
 			if err != nil {
-				continue // whoever writes there says more of it
+				continue // writers to the directory report the error
 			}
 			if low[dir] = spaceLow(free, total, low[dir]); low[dir] {
 				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s", vm.Size(free)/vm.MiB*vm.MiB, vm.Size(total)/vm.MiB*vm.MiB, dir))
@@ -49,8 +49,8 @@ func (n *Node) watchSpace(ctx context.Context) {
 	})
 }
 
-// diskDirectories are the state directory, and those to which disks were moved: one of each
-// file system.
+// diskDirectories returns one directory per file system among the state directory and the
+// directories of relocated disks.
 func (n *Node) diskDirectories() []string {
 	dirs := []string{n.config.StateDir}
 	for _, g := range n.guests.List() {

@@ -12,7 +12,7 @@ import (
 	"github.com/coreos/go-systemd/v22/dbus"
 )
 
-// manager is the part of a connection to systemd that is used.
+// systemdConn is the subset of the systemd D-Bus API that the agent uses.
 type manager interface {
 	SystemStateContext(ctx context.Context) (*dbus.Property, error)
 	GetUnitNameByPID(ctx context.Context, pid uint32) (string, error)
@@ -20,19 +20,19 @@ type manager interface {
 	Close()
 }
 
-// Host is this host's systemd, if it has one. Its methods may be called
-// concurrently.
+// Systemd implements [ServiceManager] for systemd. It is also usable on a host without systemd, and
+// is safe for concurrent use.
 type Host struct {
 	log    *slog.Logger
 	dial   func(context.Context) (manager, error)
 	notify func(state string)
-	booted bool // systemd is the init of this host
-	served bool // it runs this process as a service
+	booted bool // systemd is this host's init system
+	served bool // this process runs as a systemd service
 }
 
-// New looks whether systemd runs this host and this process.
+// NewSystemd detects whether systemd manages this host and this process.
 func New(log *slog.Logger) *Host {
-	info, err := os.Lstat("/run/systemd/system") // what sd_booted(3) looks at
+	info, err := os.Lstat("/run/systemd/system") // the same check as sd_booted(3)
 	return &Host{
 		log: log, booted: err == nil && info.IsDir(), served: os.Getenv("NOTIFY_SOCKET") != "",
 		dial:   connect,
@@ -40,7 +40,8 @@ func New(log *slog.Logger) *Host {
 	}
 }
 
-// connect prefers systemd's own socket: the bus may be stopped before this.
+// dialSystemd connects to systemd. It prefers systemd's private socket, because the D-Bus daemon
+// may stop before the agent does.
 func connect(ctx context.Context) (manager, error) {
 	m, err := dbus.NewSystemdConnectionContext(ctx)
 	if err == nil {
@@ -49,7 +50,7 @@ func connect(ctx context.Context) (manager, error) {
 	return dbus.NewWithContext(ctx)
 }
 
-// Stopping says whether the host is shutting down or rebooting.
+// IsStopping reports whether the host is shutting down or rebooting.
 func (h *Host) Stopping(ctx context.Context) bool {
 	if !h.booted {
 		return false
@@ -65,20 +66,21 @@ func (h *Host) Stopping(ctx context.Context) bool {
 		h.log.Warn("systemd does not say whether the host is shutting down; guests run on", "error", err)
 		return false
 	}
-	// The word comes in the quotes of D-Bus' text form or without.
+	// The value may be quoted, as in D-Bus text format.
 	word, _ := state.Value.Value().(string)
 	return strings.Trim(word, `"`) == "stopping"
 }
 
-// Extend asks systemd to wait d from now for this process to end or to ask again.
+// ExtendTimeout asks systemd to wait d from now for this process to exit or to extend the timeout
+// again.
 func (h *Host) Extend(d time.Duration) {
 	if h.served {
 		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=handing guests over", d.Microseconds()))
 	}
 }
 
-// StopService asks systemd to stop this process' service, so that it is not
-// started again, and does not wait for that. It says whether there is one.
+// StopService asks systemd to stop this process's service, so that it is not restarted, and does
+// not wait for the result. It reports whether the process runs as a service.
 func (h *Host) StopService(ctx context.Context) (bool, error) {
 	if !h.booted || !h.served {
 		return false, nil
@@ -93,7 +95,7 @@ func (h *Host) StopService(ctx context.Context) (bool, error) {
 		return true, fmt.Errorf("stop this service: find its name: %w", err)
 	}
 	if !strings.HasSuffix(name, ".service") {
-		return false, nil // run by hand in a session of systemd's
+		return false, nil // started manually in a login session
 	}
 	if _, err := m.StopUnitContext(ctx, name, "replace", nil); err != nil {
 		return true, fmt.Errorf("stop %s: %w", name, err)

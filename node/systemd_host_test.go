@@ -13,7 +13,7 @@ import (
 	godbus "github.com/godbus/dbus/v5"
 )
 
-// fake is a systemd that says what a test wants and notes what it is asked.
+// fakeSystemdConn returns preset answers and records the requests it receives.
 type fake struct {
 	state, unit string
 	err         error

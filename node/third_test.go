@@ -9,7 +9,7 @@ import (
 	"vmctl/node/cluster"
 )
 
-// fenceScript is a fencing device that says what a file beside it says.
+// fenceScript is a fence agent that reports the power state stored in a file next to it.
 const fenceScript = `#!/bin/sh
 action=
 while read -r line; do case $line in action=*) action=${line#*=};; esac; done
@@ -19,7 +19,7 @@ status) echo "Status: $(cat "$(dirname "$0")/power")"; [ "$(cat "$(dirname "$0")
 esac
 `
 
-// device writes a fencing device that says the power is as given.
+// newFenceDevice returns a fence device that reports the given power state.
 func device(t *testing.T, power string) *cluster.Device {
 	t.Helper()
 	dir := t.TempDir()
@@ -31,8 +31,8 @@ func device(t *testing.T, power string) *cluster.Device {
 	return &cluster.Device{Agent: filepath.Join(dir, "agent")}
 }
 
-// TestModes: what is refused before a third vote is changed, and what is shown
-// after.
+// TestQuorumModes checks which changes of the quorum mode are refused, and what the nodes report
+// after a change.
 func TestModes(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -75,7 +75,7 @@ func TestModes(t *testing.T) {
 	want(t, "a witness while the peer is silent", of(a.AddWitness(ctx, "127.0.0.1:1", "vmctl-x")), api.Usage, "token")
 }
 
-// again restarts an agent with another fencing device.
+// restartWithFence restarts an agent with another fence device.
 func again(t *testing.T, a *agent, d *cluster.Device) *agent {
 	t.Helper()
 	a.stop()

@@ -9,7 +9,8 @@ import (
 	"vmctl/vm/uffd"
 )
 
-// trackingOf returns how the mode of dirty page tracking is chosen under a setting.
+// dirtyTrackingSelector returns a function that selects the dirty page tracking mode for the
+// dirty-tracking setting. An error from that function selects hashing.
 func trackingOf(setting string) (func() (uffd.Mode, error), error) {
 	switch setting {
 	case "", "auto":

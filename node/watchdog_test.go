@@ -19,7 +19,7 @@ import (
 	"vmctl/vm/watchdog"
 )
 
-// fakeWatchdog is a file that tells what was done to it: O for opened, V for disarmed.
+// fakeWatchdog logs operations to a file: O for open and V for disarm.
 type fakeWatchdog struct{ path string }
 
 func (f fakeWatchdog) write(s string) error {
@@ -36,7 +36,7 @@ func (f fakeWatchdog) CanDisarm() bool        { return true }
 func (f fakeWatchdog) Feed() error            { return nil }
 func (f fakeWatchdog) Disarm() error          { return f.write("V") }
 
-// keepFake is this program as the keeper of a fake watchdog.
+// runFakeWatchdogDaemon runs the watchdog daemon on a fakeWatchdog and exits the process.
 func keepFake(device, socket string) {
 	err := watchdog.Main(context.Background(), watchdog.Config{
 		Device: device, Socket: socket, Stop: ha.DefaultTiming().Stop, Log: slog.New(slog.DiscardHandler),
@@ -49,7 +49,7 @@ func keepFake(device, socket string) {
 	os.Exit(0)
 }
 
-// keeper asks the keeper of an agent how it is.
+// watchdogState queries the agent's watchdog daemon.
 func (a *agent) keeper(t *testing.T) (watchdog.State, error) {
 	t.Helper()
 	client, err := watchdog.Dial(t.Context(), filepath.Join(a.config.RuntimeDir, "watchdog.sock"))
@@ -68,8 +68,8 @@ func (a *agent) looksAfter(t *testing.T, guests int) {
 	})
 }
 
-// The keeper of the watchdog outlives the agent with the guests, is replaced when it
-// is killed, and ends when nobody needs it. A guest without a lease never arms the
+// TestWatchdogDaemon checks that the watchdog daemon outlives the agent while guests run, is
+// restarted when killed, and exits when no longer needed. A guest without a lease never arms the
 // device.
 func TestWatchdogKeeper(t *testing.T) {
 	t.Parallel()
@@ -87,7 +87,7 @@ func TestWatchdogKeeper(t *testing.T) {
 	}
 	a.looksAfter(t, 1)
 
-	a.stop() // the guest runs on, and so does the keeper
+	a.stop() // the guest and the daemon keep running
 	if s, err := a.keeper(t); err != nil || s.Guests != 1 {
 		t.Errorf("without the agent: %+v, %v", s, err)
 	}
@@ -109,8 +109,9 @@ func TestWatchdogKeeper(t *testing.T) {
 	}
 }
 
-// A keeper that an agent has left with its guests resets the host if leases become too short
-// for it, also when the next agent has no watchdog.
+// TestLeaseTooShortForInheritedWatchdog checks that a short lease is refused while an earlier
+// agent's watchdog daemon still covers guests, even if the current agent has no watchdog. That
+// daemon would reset the host.
 func TestLeaseTooShortForTheWatchdogLeft(t *testing.T) {
 	t.Parallel()
 	config := dirs(t, "a")
@@ -141,7 +142,7 @@ func TestLeaseTooShortForTheWatchdogLeft(t *testing.T) {
 	eventually(t, "leases of half a second", func() bool { _, err := a.SetLease(t.Context(), short); return err == nil })
 }
 
-// keeperPID finds the keeper of an agent among all processes.
+// watchdogDaemonPID finds the agent's watchdog daemon in /proc.
 func keeperPID(t *testing.T, config node.Config) int {
 	t.Helper()
 	lines, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -162,7 +163,8 @@ func keeperPID(t *testing.T, config node.Config) int {
 	return 0
 }
 
-// A device that cannot be opened is an alarm, not a reason to run no guests.
+// TestWatchdogMissing checks that a device that cannot be opened raises an alarm but does not
+// prevent the agent from starting.
 func TestWatchdogMissing(t *testing.T) {
 	t.Parallel()
 	config := dirs(t, "a")

@@ -29,7 +29,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-// wireGuests gives the guests what they need of this node.
+// wireGuests builds the guest manager and the components that guests depend on.
 func (n *Node) wireGuests(ctx context.Context) error {
 	program, err := os.Executable()
 	if err != nil {
@@ -81,12 +81,12 @@ func (n *Node) wireGuests(ctx context.Context) error {
 	return nil
 }
 
-// layout says where the files of a guest are.
+// layout returns the file paths of the guest with the given ID.
 func (n *Node) layout(id string) vm.Layout {
 	return vm.NewLayout(n.config.StateDir, n.config.RuntimeDir, n.config.RAMDir, id)
 }
 
-// wireUsers gives what users ask of this node what it needs.
+// wireServices builds the services behind the API.
 func (n *Node) wireUsers() {
 	space := &service.Space{Node: n.config.Name, StateDir: n.config.StateDir, Guests: n.guests, Heard: n.contact.Last}
 	n.commands = &service.Commands{

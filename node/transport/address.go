@@ -10,14 +10,14 @@ import (
 	"strings"
 )
 
-// The ports that a node and a witness listen on, unless their users say otherwise.
+// Default listening ports of a node and a witness.
 const (
 	NodePort    = "7440"
 	WitnessPort = "7441"
 )
 
-// CheckAddr says what is wrong with an address that people gave; usual is the port that
-// they most likely mean.
+// CheckAddr validates a user-supplied host:port address. If the port is missing, the error suggests
+// defaultPort.
 func CheckAddr(addr, usual string) error {
 	name, port, err := net.SplitHostPort(addr)
 	number, notNumber := strconv.ParseUint(port, 10, 16)
@@ -37,8 +37,8 @@ func CheckAddr(addr, usual string) error {
 	return fmt.Errorf("%q is not ADDR:PORT with a port of 1 to 65535", addr)
 }
 
-// bare divides an IPv6 address from a port that was written behind it like another part of
-// the address. Other numbers of four digits are taken for parts.
+// splitBareIPv6 splits an IPv6 address from a port that was appended without brackets. It
+// recognizes only the default ports; any other final group is treated as part of the address.
 func bare(addr string) (ip, port string, ok bool) {
 	i := strings.LastIndexByte(addr, ':')
 	if i < 0 || addr[i+1:] != NodePort && addr[i+1:] != WitnessPort {
@@ -48,8 +48,8 @@ func bare(addr string) (ip, port string, ok bool) {
 	return addr[:i], addr[i+1:], err == nil && found.Is6()
 }
 
-// hostName is what a host may be called. The last part of several does not begin with a
-// digit: such a name is an address with a slip.
+// hostNamePattern matches valid host names. The last label of a dotted name must not start with a
+// digit, since such a name is a mistyped IP address.
 var hostName = regexp.MustCompile(`^([A-Za-z0-9_-]+\.)*[A-Za-z][A-Za-z0-9_-]*\.?$|^[A-Za-z0-9_-]*[A-Za-z][A-Za-z0-9_-]*$`)
 
 func checkHost(host string) error {

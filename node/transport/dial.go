@@ -13,25 +13,27 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// ErrUnreachable says that no connection to the other end could be made.
+// ErrUnreachable means that no connection to the remote end could be established.
 var ErrUnreachable = errors.New("cannot be reached")
 
-// ErrMute is an ErrUnreachable, too: a connection opens, and its first large packet gets no
-// answer.
+// ErrHandshakeTimeout means that the TCP connection was established but the first large packet, the
+// TLS handshake, got no response. It is always wrapped together with ErrUnreachable.
 var ErrMute = errors.New("it takes the connection and does not answer: its agent hangs, or large packets are lost on the way, as where the network cards have a larger MTU than the switch")
 
-// dialTimeout bounds connecting and shaking hands together. It is short
-// against a lease, so that a link that comes back is used while it matters.
+// dialTimeout limits the TCP connect and the TLS handshake together. It is short compared with a
+// lease, so that a recovered link is used before the lease expires.
 const dialTimeout = 1500 * time.Millisecond
 
-// Remote is another end: a node by name, or a witness by fingerprint.
+// Remote identifies the other end of a connection: a node by name, or a witness by certificate
+// fingerprint.
 type Remote struct {
 	Name        string
 	Addr        string
-	Fingerprint []byte // set for a witness: its certificate is pinned
+	Fingerprint []byte // pins the certificate of a witness
 }
 
-// Dial connects to a remote for one purpose; guest is its subject, if any.
+// Dial connects to a remote for the given purpose. guest names the guest that the connection
+// concerns, if any.
 func (id *Identity) Dial(ctx context.Context, to Remote, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	check := func(chain []*x509.Certificate) error { return verifyMember(id.authority, chain, to.Name) }
 	if len(to.Fingerprint) > 0 {
@@ -55,12 +57,12 @@ func greet(raw net.Conn, hello wire.Hello, opts wire.Options, bound time.Duratio
 	return conn, nil
 }
 
-// dialTLS makes the mutual TLS connection; check decides on the server's
-// certificates. TLS 1.3 proves that the server holds the key.
+// dialTLS establishes a mutual-TLS connection and verifies the server's certificate chain with
+// check. TLS 1.3 proves that the server holds the private key.
 func dialTLS(ctx context.Context, addr string, pair *tls.Certificate, check func([]*x509.Certificate) error, bound time.Duration) (net.Conn, error) {
 	config := &tls.Config{
 		MinVersion:         tls.VersionTLS13,
-		InsecureSkipVerify: true, // VerifyConnection below decides, without names or clocks
+		InsecureSkipVerify: true, // VerifyConnection checks instead, without host names or clocks
 		VerifyConnection:   func(s tls.ConnectionState) error { return check(s.PeerCertificates) },
 	}
 	if pair != nil {
@@ -89,8 +91,8 @@ func dialTLS(ctx context.Context, addr string, pair *tls.Certificate, check func
 	return conn, nil
 }
 
-// pinned accepts exactly the certificate with the fingerprint, or one that it
-// signed (a cluster's authority is pinned by a join token).
+// verifyPinned returns a verifier that accepts only the certificate with the given fingerprint, or
+// a certificate signed by it. A join token pins the cluster's CA.
 func pinned(fingerprint []byte) func([]*x509.Certificate) error {
 	return func(chain []*x509.Certificate) error {
 		for i, cert := range chain {

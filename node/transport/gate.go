@@ -13,16 +13,17 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// ErrNoCluster says that this node is in no cluster yet.
+// ErrNoCluster means that this node is not a member of a cluster.
 var ErrNoCluster = errors.New("this node is not in a cluster; run `vmctl cluster init` or `vmctl cluster join`")
 
-// NodeGate admits members of the node's cluster, and strangers only to join.
+// NodeGate is the Gate of a node. It admits members of the node's cluster, and admits
+// unauthenticated clients only to join.
 type NodeGate struct {
-	Identity func() *Identity        // nil while there is none
-	Member   func(node string) error // nil if the node is a member now
+	Identity func() *Identity        // returns nil outside a cluster
+	Member   func(node string) error // returns nil for a current member
 }
 
-// Certificate is the node's own.
+// Certificate returns the node's certificate, or ErrNoCluster.
 func (g NodeGate) Certificate() (*tls.Certificate, error) {
 	id := g.Identity()
 	if id == nil {
@@ -34,7 +35,7 @@ func (g NodeGate) Certificate() (*tls.Certificate, error) {
 // Admit implements Gate.
 func (g NodeGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 	if hello.Purpose == PurposeJoin {
-		return nil // its secret is checked by the handler
+		return nil // the handler checks the join secret
 	}
 	id := g.Identity()
 	if id == nil {
@@ -49,13 +50,14 @@ func (g NodeGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 	return g.Member(hello.Node)
 }
 
-// WitnessGate admits nodes of enrolled clusters, and strangers only to enrol.
+// WitnessGate is the Gate of a witness. It admits nodes of enrolled clusters, and admits
+// unauthenticated clients only to enrol.
 type WitnessGate struct {
 	Pair      tls.Certificate
 	Authority func(cluster string) (caDER []byte, err error)
 }
 
-// Certificate is the witness's own, which clusters pin.
+// Certificate returns the witness's certificate, which clusters pin.
 func (g WitnessGate) Certificate() (*tls.Certificate, error) { return &g.Pair, nil }
 
 // Admit implements Gate.
@@ -74,13 +76,13 @@ func (g WitnessGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 	return verifyMember(authority, chain, hello.Node)
 }
 
-// WitnessID derives a witness's voter id from its certificate's fingerprint: a
-// new state directory gives a new id.
+// WitnessID derives a witness's voter ID from its certificate fingerprint. A witness with a new
+// state directory therefore has a new ID.
 func WitnessID(fingerprint []byte) string {
 	return "witness-" + hex.EncodeToString(fingerprint[:6])
 }
 
-// NewWitnessPair makes the self-signed certificate and key of a witness.
+// NewWitnessKeyPair generates a self-signed certificate and a private key for a witness.
 func NewWitnessPair(name string) (certDER, keyDER []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -94,7 +96,7 @@ func NewWitnessPair(name string) (certDER, keyDER []byte, err error) {
 	return certDER, keyDER, err
 }
 
-// OpenWitnessPair makes a stored pair usable.
+// ParseWitnessKeyPair converts the output of NewWitnessKeyPair into a TLS certificate.
 func OpenWitnessPair(certDER, keyDER []byte) (tls.Certificate, error) {
 	key, err := x509.ParseECPrivateKey(keyDER)
 	if err != nil {

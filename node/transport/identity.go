@@ -14,17 +14,17 @@ import (
 	"time"
 )
 
-// Certificates are valid over a span no wall clock leaves by accident.
+// The validity period of certificates is wide enough for any plausible wall clock.
 var (
 	validFrom  = time.Date(1970, 1, 2, 0, 0, 0, 0, time.UTC)
 	validUntil = time.Date(2199, 12, 31, 0, 0, 0, 0, time.UTC)
 )
 
-// Sealed is an identity as it is stored and as it travels to a joining node.
-// Both nodes hold the authority's key, so that either can take in a new peer
-// when the other is gone for good.
+// Credentials is the serialized, unencrypted form of an Identity, as stored and as sent to a
+// joining node. Certificates and keys are DER-encoded. Both nodes hold the CA key, so that either
+// can admit a new peer when the other is permanently lost.
 type Sealed struct {
-	Cluster     string `msgpack:"cluster"` // id, random
+	Cluster     string `msgpack:"cluster"` // random cluster ID
 	ClusterName string `msgpack:"cluster_name"`
 	Node        string `msgpack:"node"`
 	CACert      []byte `msgpack:"ca_cert"`
@@ -33,7 +33,8 @@ type Sealed struct {
 	Key         []byte `msgpack:"key"`
 }
 
-// Identity is what a node shows and trusts. It does not change once made.
+// Identity holds a node's certificate and key, and the cluster CA that the node trusts. It is
+// immutable.
 type Identity struct {
 	Sealed
 	authority    *x509.Certificate
@@ -41,7 +42,8 @@ type Identity struct {
 	pair         tls.Certificate
 }
 
-// Found makes a new cluster: its authority, and the identity of its first node.
+// NewClusterIdentity creates the CA of a new cluster and returns the identity of the cluster's
+// first node.
 func Found(cluster, clusterName, node string) (*Identity, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -66,7 +68,7 @@ func Found(cluster, clusterName, node string) (*Identity, error) {
 	return sealed.complete(node, nodeKey)
 }
 
-// complete signs a certificate for node and opens the result.
+// issueIdentity issues a certificate for node and returns the resulting Identity.
 func (s Sealed) complete(node string, key []byte) (*Identity, error) {
 	private, err := x509.ParseECPrivateKey(key)
 	if err != nil {
@@ -79,7 +81,7 @@ func (s Sealed) complete(node string, key []byte) (*Identity, error) {
 	return Open(s)
 }
 
-// Open makes a stored identity usable.
+// ParseIdentity parses stored credentials into an Identity.
 func Open(s Sealed) (*Identity, error) {
 	id := &Identity{Sealed: s}
 	var err error
@@ -97,7 +99,7 @@ func Open(s Sealed) (*Identity, error) {
 	return id, nil
 }
 
-// NewKey makes a private key for a node, encoded.
+// NewKey generates a DER-encoded private key for a node.
 func NewKey() ([]byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -140,11 +142,11 @@ func certificate(name, cluster string) *x509.Certificate {
 	}
 }
 
-// ErrStranger says that the other end showed no certificate of this cluster.
+// ErrUntrusted means that the remote end did not present a certificate that this cluster trusts.
 var ErrStranger = errors.New("not a node of this cluster")
 
-// verifyMember checks that chain is a certificate that authority signed for the
-// named node. The clock plays no part.
+// verifyMember checks that authority signed the leaf of chain and, unless node is empty, that the
+// leaf was issued to node. The wall clock is ignored.
 func verifyMember(authority *x509.Certificate, chain []*x509.Certificate, node string) error {
 	if len(chain) == 0 {
 		return fmt.Errorf("node %q showed no certificate: %w", node, ErrStranger)
@@ -165,7 +167,7 @@ func verifyMember(authority *x509.Certificate, chain []*x509.Certificate, node s
 	return nil
 }
 
-// Fingerprint is the SHA-256 of a certificate.
+// Fingerprint returns the SHA-256 hash of a DER-encoded certificate.
 func Fingerprint(der []byte) []byte {
 	sum := sha256.Sum256(der)
 	return sum[:]

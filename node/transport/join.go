@@ -11,7 +11,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Purposes that this package itself speaks.
+// Connection purposes and frame kinds that this package implements.
 const (
 	PurposeJoin   = "join"
 	PurposeEnrol  = "enrol"
@@ -20,7 +20,7 @@ const (
 	kindRejection = wire.Kind(18)
 )
 
-// JoinRequest asks to be taken into a cluster. PublicKey is PKIX-encoded.
+// JoinRequest is a node's request to join a cluster. PublicKey is PKIX-encoded.
 type JoinRequest struct {
 	Secret    []byte `msgpack:"secret"`
 	Node      string `msgpack:"node"`
@@ -28,15 +28,16 @@ type JoinRequest struct {
 	PublicKey []byte `msgpack:"public_key"`
 }
 
-// JoinReply makes the asking node a member. Sealed has everything but its key.
-// Extra is the business of the caller (members, mode), msgpack-encoded.
+// JoinReply admits a node to the cluster. Sealed holds the node's credentials except for its name
+// and private key. Extra is msgpack data that only the caller interprets, such as the members and
+// the quorum mode.
 type JoinReply struct {
 	Sealed Sealed `msgpack:"sealed"`
 	Extra  []byte `msgpack:"extra"`
 }
 
-// Join asks the node at addr to take this node in and returns the identity and
-// the extra answer.
+// Join asks the node at addr to admit this node to its cluster. It returns the new identity and
+// JoinReply.Extra.
 func Join(ctx context.Context, addr string, token Token, node, ownAddr string) (*Identity, []byte, error) {
 	key, err := NewKey()
 	if err != nil {
@@ -63,7 +64,8 @@ func Join(ctx context.Context, addr string, token Token, node, ownAddr string) (
 	return id, reply.Extra, nil
 }
 
-// Admit makes the reply to a request that the caller found good.
+// Admit issues a certificate to a joining node and returns the reply. The caller must have
+// validated the request, including its secret.
 func (id *Identity) Admit(request JoinRequest, extra []byte) (JoinReply, error) {
 	key, err := x509.ParsePKIXPublicKey(request.PublicKey)
 	if err != nil {
@@ -80,7 +82,7 @@ func (id *Identity) Admit(request JoinRequest, extra []byte) (JoinReply, error) 
 	return JoinReply{Sealed: sealed, Extra: extra}, nil
 }
 
-// EnrolRequest makes a witness serve a cluster.
+// EnrolRequest asks a witness to serve a cluster.
 type EnrolRequest struct {
 	Secret      []byte `msgpack:"secret"`
 	Cluster     string `msgpack:"cluster"`
@@ -88,7 +90,7 @@ type EnrolRequest struct {
 	CACert      []byte `msgpack:"ca_cert"`
 }
 
-// EnrolReply names the witness.
+// EnrolReply carries the witness's name.
 type EnrolReply struct {
 	Witness string `msgpack:"witness"`
 }
@@ -104,9 +106,9 @@ func (id *Identity) Enrol(ctx context.Context, addr string, token Token) (EnrolR
 	return reply, nil
 }
 
-// ask makes one request on a connection of its own to an end known only by the
-// fingerprint in a token. No lease depends on it, and a person waits: it has as
-// long as the other end gives a handshake, for the links of ships.
+// callPinned makes one request on a new connection to a server that is known only by the
+// fingerprint in a token. No lease depends on the request, so it uses the server's full
+// handshakeTimeout, which allows for slow links such as those of ships.
 func ask(ctx context.Context, addr string, pair *tls.Certificate, fingerprint []byte, hello wire.Hello, request, reply any) error {
 	raw, err := dialTLS(ctx, addr, pair, pinned(fingerprint), handshakeTimeout)
 	if err != nil {
@@ -121,8 +123,7 @@ func ask(ctx context.Context, addr string, pair *tls.Certificate, fingerprint []
 	return Ask(conn, request, reply)
 }
 
-// Ask sends one request and waits for its reply. A refusal comes back as
-// *wire.Refused.
+// Call sends one request and waits for the reply. A rejection is returned as *wire.Refused.
 func Ask(conn *wire.Conn, request, reply any) error {
 	if err := conn.Send(kindRequest, request); err != nil {
 		return err
@@ -144,8 +145,8 @@ func Ask(conn *wire.Conn, request, reply any) error {
 	return wire.Decode(body, reply)
 }
 
-// Answer serves one request: it decodes into request, calls decide, and sends
-// the reply or the refusal.
+// ServeCall serves one request sent with Call. It decodes the request into request, calls handle,
+// and sends the reply or the rejection.
 func Answer(conn *wire.Conn, request any, decide func() (any, error)) error {
 	kind, body, err := conn.Receive()
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// host is one end under test: an identity (or none), listening on loopback.
+// testNode is a node under test that listens on loopback.
 type host struct {
 	id   *Identity
 	addr string
@@ -131,7 +131,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	x := found(t, "b") // same node name, own cluster
+	x := found(t, "b") // same node name, different cluster
 	forged := *x
 	forged.Cluster = a.id.Cluster
 	borrowed := *b
@@ -231,7 +231,8 @@ func TestUnreachable(t *testing.T) {
 	}
 }
 
-// TestMute: a host whose network loses large packets opens connections, and no more.
+// TestHandshakeTimeout checks the error for a host that accepts connections but never completes the
+// handshake, as on a network that drops large packets.
 func TestMute(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -316,8 +317,8 @@ func FuzzParseToken(f *testing.F) {
 	})
 }
 
-// TestIdleStrangers fills the door with connections that say nothing: another
-// address still gets in.
+// TestIdleConnectionsFromOneAddress checks that idle unauthenticated connections from one address
+// do not lock out another address.
 func TestIdleStrangers(t *testing.T) {
 	a := startNode(t, found(t, "a"), "b")
 	b, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "")

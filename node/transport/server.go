@@ -18,43 +18,44 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// handshakeTimeout bounds TLS and hello of a connection that comes in;
-// maxHandshakes how many may be unauthenticated at once, maxPerHost how many of one
-// address. A further connection evicts the oldest, so that a stranger can neither use
-// up the agent nor keep the peer out.
+// handshakeTimeout limits the TLS handshake and hello of an incoming connection. maxHandshakes
+// limits the number of unauthenticated connections, and maxPerHost the number from one address. A
+// connection beyond these limits evicts the oldest, so that an attacker can neither exhaust the
+// agent nor lock out the peer.
 const (
 	handshakeTimeout = 5 * time.Second
 	maxHandshakes    = 256
 	maxPerHost       = 64
-	handshakeRate    = 300      // a second, of one address
+	handshakeRate    = 300      // per second and address
 	maxStrangerFrame = 16 << 10 // bytes
 )
 
-// Handler serves one connection and returns when it is done with it. The
-// connection is closed afterwards, and when ctx ends.
+// Handler serves one connection. The server closes the connection when the handler returns or ctx
+// is done.
 type Handler func(ctx context.Context, conn *wire.Conn, hello wire.Hello)
 
-// Gate decides about connections that come in.
+// Gate authenticates and authorizes incoming connections.
 type Gate interface {
-	// Certificate is what this end shows, or an error while it has none.
+	// Certificate returns the server's certificate, or an error if it has none yet.
 	Certificate() (*tls.Certificate, error)
-	// Admit takes or refuses a connection; chain is what the other end
-	// proved to hold, empty if it showed nothing.
+	// Admit returns an error to reject a connection. chain is the client's certificate chain, or
+	// empty if it sent none. TLS has only proved that the client holds the key; Admit must verify
+	// the chain.
 	Admit(hello wire.Hello, chain []*x509.Certificate) error
 }
 
-// Server accepts connections and hands each to the handler of its purpose.
+// Server accepts connections and dispatches each to the handler for its purpose.
 type Server struct {
-	Self     string // name told to the other end
+	Self     string // name announced to clients
 	Gate     Gate
 	Handlers map[string]Handler
-	Options  wire.Options // of connections after the handshake
-	Lean     bool         // connections take little memory, and are slow for bulk: see package record
+	Options  wire.Options // applied after the handshake
+	Lean     bool         // saves memory but is slow for bulk data; see package record
 	Log      *slog.Logger
 }
 
-// Serve accepts until ctx ends, then closes every connection and waits for
-// every handler.
+// Serve accepts connections until ctx is done. It then closes all connections and waits for the
+// handlers to return.
 func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 	var handlers sync.WaitGroup
 	defer handlers.Wait()
@@ -62,7 +63,7 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 	defer cancel()
 	context.AfterFunc(ctx, func() { listener.Close() })
 	strangers := &throttle.Table{Limit: throttle.Limit{PerClient: maxPerHost, Total: maxHandshakes}, Handshakes: handshakeRate}
-	logged := rate.NewLimiter(1, 64) // strangers must not fill the log
+	logged := rate.NewLimiter(1, 64) // unauthenticated clients must not flood the log
 	for {
 		raw, err := listener.Accept()
 		if err != nil {
@@ -99,7 +100,7 @@ func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Entry,
 		}
 		return
 	}
-	if hello.Purpose != PurposeJoin && hello.Purpose != PurposeEnrol { // anybody may ask for those
+	if hello.Purpose != PurposeJoin && hello.Purpose != PurposeEnrol { // join and enrol clients stay unauthenticated
 		entry.Remove()
 		conn.LimitReceive(0)
 	}
@@ -141,7 +142,7 @@ func (s *Server) shakeHands(ctx context.Context, raw net.Conn, entry *throttle.E
 	return conn, hello, nil
 }
 
-// secure makes the TLS handshake.
+// handshakeTLS performs the server side of the TLS handshake.
 func (s *Server) secure(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, tls.ConnectionState, error) {
 	if s.Lean {
 		return lean(ctx, raw, config)

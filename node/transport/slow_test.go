@@ -9,7 +9,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// slowly passes on connections to addr, everything later by delay.
+// startSlowProxy starts a proxy to addr that delays all data by delay, and returns the proxy's
+// address.
 func slowly(t *testing.T, addr string, delay time.Duration) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -48,8 +49,8 @@ func slowly(t *testing.T, addr string, delay time.Duration) string {
 	return listener.Addr().String()
 }
 
-// TestJoinByASlowLink: what a person does by hand may take longer than a lease
-// allows a link that guests depend on.
+// TestJoinOverSlowLink checks that a join tolerates a link that is too slow for Dial, whose timeout
+// must fit within a lease.
 func TestJoinByASlowLink(t *testing.T) {
 	t.Parallel()
 	a := startNode(t, found(t, "a"), "b")

@@ -9,7 +9,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// TestIdleConnectionsDoNotKeepThePeerOut, neither from many addresses nor from the peer's own.
+// TestIdleConnectionsDoNotKeepThePeerOut checks that the peer can connect despite idle connections
+// from many addresses or from its own.
 func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 	a := startNode(t, found(t, "a"), "b")
 	b, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "")
@@ -33,7 +34,8 @@ func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 	}
 }
 
-// TestLargeJoinRequestIsNotRead: the handler would quote the name in its refusal and in an event.
+// TestLargeJoinRequestIsNotRead checks that an oversized join request is dropped unread. The
+// handler would otherwise quote its contents in the rejection and in an event.
 func TestLargeJoinRequestIsNotRead(t *testing.T) {
 	a := startNode(t, found(t, "a"), "b")
 	_, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", strings.Repeat("x", 1<<20))

@@ -14,30 +14,29 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// TokenKind says what a token admits to.
+// TokenKind identifies what a token authorizes.
 type TokenKind string
 
-// A join token takes a node into a cluster; a witness token enrols a cluster
-// with a witness.
+// A join token admits a node to a cluster. A witness token enrols a cluster with a witness.
 const (
 	JoinToken    TokenKind = "join"
 	WitnessToken TokenKind = "witness"
 )
 
-// ErrToken says that a token is unknown, used, expired, or not a token.
+// ErrToken means that a token is unknown, already used, expired or malformed.
 var ErrToken = errors.New("token not accepted")
 
-// Token is a secret that is good once, and the fingerprint of the certificate
-// that whoever takes it must show: the two ends prove themselves to each other.
+// Token holds a one-time secret and the fingerprint of the certificate that the token's issuer must
+// present. Together they authenticate both ends.
 type Token struct {
 	Kind        TokenKind `msgpack:"k"`
 	Secret      []byte    `msgpack:"s"`
-	Fingerprint []byte    `msgpack:"f"` // of the cluster's authority, or of the witness
+	Fingerprint []byte    `msgpack:"f"` // of the cluster's CA or of the witness
 }
 
 const tokenPrefix = "vmctl-"
 
-// NewToken makes a token for the holder of the certificate.
+// NewToken creates a token with a random secret that pins the given certificate.
 func NewToken(kind TokenKind, certDER []byte) (Token, error) {
 	secret := make([]byte, 20)
 	if _, err := rand.Read(secret); err != nil {
@@ -46,7 +45,7 @@ func NewToken(kind TokenKind, certDER []byte) (Token, error) {
 	return Token{Kind: kind, Secret: secret, Fingerprint: Fingerprint(certDER)}, nil
 }
 
-// Hash names the token where it is kept: the secret itself is not stored.
+// Hash returns the key under which the token is stored. The secret itself is not stored.
 func (t Token) Hash() string {
 	sum := sha256.Sum256(t.Secret)
 	return hex.EncodeToString(sum[:])
@@ -60,7 +59,7 @@ func (t Token) String() string {
 	return tokenPrefix + base64.RawURLEncoding.EncodeToString(data)
 }
 
-// ParseToken reads what a user pasted.
+// ParseToken parses a token entered by a user and checks that it is of the given kind.
 func ParseToken(text string, kind TokenKind) (Token, error) {
 	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), tokenPrefix)
 	if !ok {
@@ -80,7 +79,7 @@ func ParseToken(text string, kind TokenKind) (Token, error) {
 	return t, nil
 }
 
-// source says what the token is for, and which command prints it.
+// describe returns a phrase that names the token kind and the command that prints such a token.
 func (k TokenKind) source() string {
 	if k == WitnessToken {
 		return "a witness token, which `vmctl witness token` prints on the witness's machine"

@@ -10,21 +10,21 @@ import (
 	"vmctl/vm/guard"
 )
 
-// cluster is one pair that this witness serves. It is the loop's, but for its
-// id and name, which do not change.
+// cluster is the state of one enrolled cluster. Only the event loop may access it, except for id
+// and name, which are immutable.
 type cluster struct {
 	id    string
 	name  string
 	core  *ha.Witness
 	links []*link
 	known known
-	// held is what the core said last, while its first actions are being stored:
-	// the core must not be stepped then, nor said to have said the rest.
+	// pending holds the actions of the core's last step while the leading ones are being persisted.
+	// Until then the core must not be stepped and the remaining actions must not be executed.
 	held []ha.Action
 }
 
-// open makes a cluster ready to be served. A cluster that enrols again keeps
-// its core: what was promised stays promised.
+// openCluster loads a cluster so that it can be served. A cluster that enrols again keeps its core,
+// so earlier promises remain in force.
 func (w *Witness) open(id, name string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -61,7 +61,7 @@ func (c *cluster) load(db *store.DB) (records []ha.Record, err error) {
 	return records, nil
 }
 
-// put stores what one durable action says.
+// put applies one Persist or Erase action to the store.
 func (c *cluster) put(tx *store.Tx, action ha.Action) error {
 	switch a := action.(type) {
 	case ha.Persist:

@@ -1,11 +1,14 @@
-// Package witness is the tiny third voter, `vmctl witness run`: it holds
-// epochs and leases of any number of clusters, never guests.
+// Package witness implements `vmctl witness run`, the lightweight tiebreaker that provides a
+// cluster's third vote. It stores the epochs and leases of any number of clusters and never runs
+// guests.
 //
-// It wires ha.Witness to connections and to the store. It must not decide
-// anything: ha does.
+// The package connects ha.Witness to the network and to the store. It must not make decisions
+// itself; package ha does.
 //
-// Invariants: a vote is durable before its message leaves; a witness that lost
-// its state directory comes back under a new id, so that no cluster takes its
-// empty memory for the old one's; a cluster is served only after it enrolled
-// with a token that this witness gave out, and each token is good once.
+// Invariants:
+//   - A vote is durable before the message that carries it is sent.
+//   - A witness that lost its state directory comes back with a new ID, so that no cluster mistakes
+//     its empty state for that of the old witness.
+//   - A cluster is served only after it has enrolled with a token issued by this witness, and each
+//     token is valid once.
 package witness

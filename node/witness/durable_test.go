@@ -16,14 +16,14 @@ import (
 	"vmctl/ha"
 )
 
-// owned is a guest of node a that b may take over.
+// ownedRecord returns the lease record of a guest that node a owns and that can fail over to b.
 func owned(t *testing.T, dir string, guest string, rev uint64) ha.Record {
 	return ha.Record{
 		Guest: ha.GuestID(guest), Epoch: 1, Rev: rev, Owner: "a", Standby: "b", Arbiter: witnessID(t, dir), Run: true, Level: ha.LevelResume,
 	}
 }
 
-// say sends a heartbeat and does not wait.
+// sendHeartbeat sends a heartbeat without waiting for the acknowledgement.
 func (v *voter) say(t *testing.T, renewals ...ha.Record) {
 	t.Helper()
 	v.seq++
@@ -32,9 +32,8 @@ func (v *voter) say(t *testing.T, renewals ...ha.Record) {
 	}
 }
 
-// TestNothingAcknowledgedIsLost kills the witness at ever later moments of the
-// way from a vote's arrival over its storing to its acknowledgement. After each
-// restart it must know every vote that it acknowledged.
+// TestNothingAcknowledgedIsLost kills the witness at increasing delays between a vote's arrival and
+// its acknowledgement. After each restart the witness must know every vote that it acknowledged.
 func TestNothingAcknowledgedIsLost(t *testing.T) {
 	dir := t.TempDir()
 	shop := found(t, "shop", "a")
@@ -55,7 +54,7 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 		killed := make(chan struct{})
 		delay := time.Duration(round) * 150 * time.Microsecond
 		if round == rounds-1 {
-			delay = time.Second // an acknowledgement for sure
+			delay = time.Second // guarantees at least one acknowledgement
 		}
 		before := acks
 		rev++
@@ -92,8 +91,8 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 	}
 }
 
-// TestRestartedWitnessWaits: leases acknowledged before the restart may be
-// alive, so nobody gets a guest before a window has passed.
+// TestRestartedWitnessWaits checks that a restarted witness grants no claim for one lease window,
+// because leases acknowledged before the restart may still be valid.
 func TestRestartedWitnessWaits(t *testing.T) {
 	dir := t.TempDir()
 	addr, stop := start(t, dir)
@@ -123,11 +122,11 @@ func TestRestartedWitnessWaits(t *testing.T) {
 		case passed > window+10*time.Second:
 			t.Fatalf("not granted %s after the restart: %+v", passed, reply)
 		}
-		time.Sleep(20 * time.Millisecond) // the witness's clock is the machine's
+		time.Sleep(20 * time.Millisecond) // the witness uses the real clock
 	}
 }
 
-// journal is a log that several goroutines write.
+// logBuffer is a log destination that is safe for concurrent use.
 type journal struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -145,8 +144,8 @@ func (j *journal) count(word string) int {
 	return strings.Count(j.text.String(), word)
 }
 
-// TestFullDisk: a vote that cannot be stored is not cast, other clusters' plain
-// renewals go on, the log says so once, and all is well when there is space.
+// TestFullDisk checks that a vote that cannot be stored is not cast, while plain renewals of other
+// clusters continue. The failure is logged once, and the witness recovers when space is freed.
 func TestFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Fatal("needs root, to mount a small file system")
@@ -177,8 +176,8 @@ func TestFullDisk(t *testing.T) {
 	filler := fill(t, dir)
 	rev := uint64(1)
 	refused := false
-	for ; !refused && rev < 2000; rev++ { // the store has some pages left
-		// It may be slow to answer, too.
+	for ; !refused && rev < 2000; rev++ { // the store still has some free pages
+		// A missing acknowledgement may only mean that the witness is slow, so check the log too.
 		refused = stuck.ignored(t, addr, dir, manyGuests(t, dir, rev)...) && log.count("votes cannot be stored") > 0
 	}
 	if !refused {
@@ -211,8 +210,8 @@ func manyGuests(t *testing.T, dir string, rev uint64) (list []ha.Record) {
 	return list
 }
 
-// ignored says whether a heartbeat gets no acknowledgement; the connection is
-// made anew then.
+// isHeartbeatIgnored sends a heartbeat and reports whether it goes unacknowledged, in which case it
+// reconnects.
 func (v *voter) ignored(t *testing.T, addr, dir string, renewals ...ha.Record) bool {
 	t.Helper()
 	v.say(t, renewals...)
@@ -227,7 +226,7 @@ func (v *voter) ignored(t *testing.T, addr, dir string, renewals ...ha.Record) b
 	return true
 }
 
-// fill takes all space that is left.
+// fillDisk uses up the free space in dir and returns the path of the filler file.
 func fill(t *testing.T, dir string) string {
 	t.Helper()
 	path := filepath.Join(dir, "filler")

@@ -15,8 +15,7 @@ import (
 	"vmctl/store"
 )
 
-// Enrol implements porter.House: it takes a cluster in, if its token is the one
-// given out.
+// Enrol registers a cluster if the request carries the current token. The porter calls it.
 func (w *Witness) Enrol(request transport.EnrolRequest) error {
 	if err := checkRequest(request); err != nil {
 		return err
@@ -39,10 +38,9 @@ func (w *Witness) Enrol(request transport.EnrolRequest) error {
 	return nil
 }
 
-// checkRequest refuses what cannot be a cluster of ours. The id is part of the
-// keys under which leases are stored, so only its canonical form is taken:
-// another might reach into a second cluster's. The porter has read the
-// certificate.
+// checkRequest rejects a malformed enrolment request. The cluster ID is part of the lease keys, so
+// only a canonical UUID is accepted: any other form could reach into another cluster's keys. The
+// porter has already parsed the certificate.
 func checkRequest(request transport.EnrolRequest) error {
 	if id, err := uuid.Parse(request.Cluster); err != nil || id.String() != request.Cluster {
 		return refuse(api.Usage, "the request has no cluster id")
@@ -57,8 +55,8 @@ func checkRequest(request transport.EnrolRequest) error {
 	return nil
 }
 
-// unclaimed refuses an id that another authority has enrolled: whoever holds a
-// token must not get at a cluster that is here already.
+// checkIDUnclaimed rejects a cluster ID that is enrolled with a different CA. A token must not give
+// access to an existing cluster.
 func (w *Witness) unclaimed(request transport.EnrolRequest) error {
 	known, err := w.stored(request.Cluster)
 	switch {
@@ -72,7 +70,7 @@ func (w *Witness) unclaimed(request transport.EnrolRequest) error {
 	return nil
 }
 
-// stored is what is known of a cluster that enrolled, or store.ErrNotFound.
+// loadClusterRecord returns the record of an enrolled cluster, or store.ErrNotFound.
 func (w *Witness) stored(id string) (record clusterRecord, err error) {
 	err = w.db.View(func(tx *store.Tx) error {
 		row, err := clusterTable.Get(tx, id)

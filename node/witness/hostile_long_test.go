@@ -15,8 +15,8 @@ import (
 	"vmctl/ha"
 )
 
-// Connections beyond a cluster's share are refused, and unfinished messages
-// beyond everybody's end the connection that made them.
+// TestConnectionAndBufferLimits checks that connections beyond a cluster's limit are refused, and
+// that connections are dropped when their incomplete messages exceed the shared buffer limit.
 func TestSharesOfOneCluster(t *testing.T) {
 	dir := t.TempDir()
 	addr, _ := start(t, dir)
@@ -33,7 +33,7 @@ func TestSharesOfOneCluster(t *testing.T) {
 			t.Errorf("connection %d of a cluster is served", i+1)
 		}
 	}
-	again := dial(t, links[0].id, addr, dir) // takes the place of the first
+	again := dial(t, links[0].id, addr, dir) // replaces the first connection
 	again.seq = 1 << 20
 	again.heartbeat(t)
 	if !links[0].ends() {
@@ -41,7 +41,7 @@ func TestSharesOfOneCluster(t *testing.T) {
 	}
 	calm.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
 
-	// Two clusters of four links with a frame of one MiB each, but for its end.
+	// Two clusters with four links each send 1 MiB frames without their last bytes.
 	ended := make(chan bool)
 	n := 0
 	for range 2 {
@@ -73,9 +73,9 @@ func TestSharesOfOneCluster(t *testing.T) {
 	calm.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
 }
 
-// TestTenThousandConnections: strangers from one address hold as many
-// connections as they can, some silent, some slow, some talking garbage. The
-// witness stays small, a node keeps its link, and another host gets a new one.
+// TestTenThousandConnections floods the witness from one address with silent, slow and malformed
+// connections. The witness must stay small, keep an existing link, and accept a new link from
+// another host.
 func TestTenThousandConnections(t *testing.T) {
 	dir := t.TempDir()
 	process, addr := child(t, dir)
@@ -137,7 +137,7 @@ func files(t *testing.T, pid int) int {
 	return len(entries)
 }
 
-// memory is a process's VmRSS in bytes.
+// rssBytes returns a process's VmRSS in bytes.
 func memory(t *testing.T, pid int) int {
 	t.Helper()
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))

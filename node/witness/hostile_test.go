@@ -14,7 +14,7 @@ import (
 	"vmctl/node/transport"
 )
 
-// ends says whether the witness ends a connection.
+// isDisconnected waits for the witness to close the connection and reports whether it did.
 func (v *voter) ends() bool {
 	v.conn.SetTimeouts(2*silence, 2*silence)
 	for {
@@ -28,7 +28,7 @@ func (v *voter) ends() bool {
 	}
 }
 
-// two enrols two clusters; the first is the hostile one of each test.
+// enrolTwoClusters enrols two clusters. Tests use the first as the hostile one.
 func two(t *testing.T, dir, addr string) (evil, good *transport.Identity) {
 	t.Helper()
 	evil, good = found(t, "evil", "a"), found(t, "good", "a")
@@ -40,8 +40,8 @@ func two(t *testing.T, dir, addr string) (evil, good *transport.Identity) {
 	return evil, good
 }
 
-// speak keeps a link from falling silent until the function it returns is
-// called, which says what went wrong.
+// keepAlive sends heartbeats until the returned function is called. That function returns the first
+// error.
 func speak(v *voter) (quiet func() error) {
 	stop, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
@@ -131,7 +131,7 @@ func TestHostileMembersAreCutOff(t *testing.T) {
 		}
 		calm.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
 	}
-	// Claims of guests without number, slowly enough.
+	// Check the limits on claims and nodes directly, since a slow sender would pass the rate limit.
 	known := known{}
 	for i := range 2 * maxGuests {
 		if err := known.claim("a", ha.GuestID(fmt.Sprint(i))); (err != nil) != (i >= maxGuests) {

@@ -11,30 +11,30 @@ import (
 	"vmctl/vm/guard"
 )
 
-// garbage is how much the heap may grow over what is in use, in percent, before
-// it is collected: a witness has little to do and should be small.
+// gcPercent is the GOGC value of a witness process. A witness does little work, so it trades CPU
+// time for a small heap.
 const garbage = 10
 
-// growth is how much a calm process may grow over what it takes after it was
-// tidied up, in percent of what is in use. The less it is, the more the collector
-// does: with 25, a thousand pairs take half a MB more and a tenth of a core less.
+// idleGrowthPercent is how much an idle process may grow after trimMemory, as a percentage of the
+// live heap. A lower value causes more garbage collection: with 25, a thousand clusters use 0.5 MB
+// more memory and 0.1 cores less.
 const growth = 15
 
-// calmAfter is how many sweeps without a new or ended connection make it worth
-// giving memory back.
+// idleSweeps is how many sweeps must pass without a connection being opened or closed before memory
+// is returned to the OS.
 const calmAfter = 5
 
-// Lean makes the process small, for one that is nothing but a witness: a heap
-// of one processor, for there is one loop, and no pages that nobody asked for.
+// MinimizeMemory tunes the runtime of a process that runs only a witness. It collects garbage
+// early, uses one processor because there is one event loop, and disables fault-around for file
+// mappings.
 func Lean() {
 	debug.SetGCPercent(garbage)
 	runtime.GOMAXPROCS(1)
-	_ = mapSingly() // or it is larger, which is no reason not to vote
+	_ = mapSingly() // failure only costs memory
 }
 
-// tidy gives memory back: at first what the start or a wave of new connections
-// needed, and then, again and again, what has become of no use. Pages of files that
-// were used once go only at first.
+// trimMemory returns unused heap memory to the OS and sets a memory limit. first is true for the
+// first call after startup or a burst of connections. Only that call also drops file-backed pages.
 func tidy(first bool) {
 	debug.FreeOSMemory()
 	if first {
@@ -43,9 +43,9 @@ func tidy(first bool) {
 	tighten()
 }
 
-// tighten has the collector keep the process at what it takes now and a part of
-// what is in use. Without a limit it lets 1 MiB of garbage come before it
-// begins, of whatever size the heap is.
+// setMemoryLimit limits the process to its current size plus idleGrowthPercent of the live heap.
+// Without a limit the collector lets at least 1 MiB of garbage accumulate, however small the heap
+// is.
 func tighten() {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
@@ -53,15 +53,15 @@ func tighten() {
 	debug.SetMemoryLimit(int64(m.Sys - m.HeapIdle - m.HeapAlloc + use + limitHeadroom))
 }
 
-// limitHeadroom is what the collector keeps below a memory limit.
+// limitHeadroom is the margin that the Go collector keeps below a memory limit.
 const limitHeadroom = 1 << 20
 
-// loosen lets the heap grow, before a limit of calmer times has the collector do
-// nothing else.
+// clearMemoryLimit lets the heap grow again. Under load, a limit set while idle would make the
+// collector run continuously.
 func loosen() { debug.SetMemoryLimit(math.MaxInt64) }
 
-// sweep ends links that are silent, once a second, and tidies up while it is
-// calm.
+// sweep runs at most once a second. It resets the links' rate counters, drops silent links, and
+// trims memory while the witness is idle.
 func (p *loop) sweep(now time.Time) {
 	if now.Sub(p.swept) < time.Second {
 		return

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Memory is given back while it is calm; what comes begins the wait anew, and
-// takes the limit away.
+// TestTrimWhileIdle checks that memory is trimmed while the witness is idle, and that activity
+// restarts the wait and removes the memory limit.
 func TestTidyWhileCalm(t *testing.T) {
 	defer loosen()
 	var calls []bool
@@ -57,10 +57,10 @@ func TestTidyWhileCalm(t *testing.T) {
 
 var kept []byte
 
-// The heap of a tightened process is collected before it grows by much. How far it gets
-// beyond that depends on when the collector has a processor.
+// TestTightenedHeap checks that setMemoryLimit makes the collector run after little heap growth. It
+// compares the GC targets, because the actual overshoot depends on scheduling.
 func TestTightenedHeap(t *testing.T) {
-	// The heap belongs to the process, and goroutines that other tests have ended may still use it.
+	// Run in a separate process, because goroutines of earlier tests may still use this heap.
 	const alone = "VMCTL_TEST_OWN_HEAP"
 	if os.Getenv(alone) == "" {
 		child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestTightenedHeap$")

@@ -21,7 +21,7 @@ func listen(t *testing.T) net.Listener {
 	return listener
 }
 
-// voter is a node that speaks the lease protocol by hand.
+// voter is a test client that sends lease protocol messages directly.
 type voter struct {
 	id   *transport.Identity
 	conn *wire.Conn
@@ -48,14 +48,14 @@ func remote(t *testing.T, addr, dir string) transport.Remote {
 	return transport.Remote{Addr: addr, Fingerprint: readToken(t, dir).Fingerprint}
 }
 
-// Kinds of the lease protocol, as they travel.
+// Frame kinds of the lease protocol.
 const (
 	kindHeartbeat wire.Kind = 16
 	kindAsk       wire.Kind = 18
 	kindClaim     wire.Kind = 20
 )
 
-// call says one message and returns the answer.
+// call sends one message and returns the reply.
 func call[T ha.Message](t *testing.T, v *voter, kind wire.Kind, message any) (reply T) {
 	t.Helper()
 	if err := v.conn.Send(kind, message); err != nil {
@@ -68,7 +68,7 @@ func call[T ha.Message](t *testing.T, v *voter, kind wire.Kind, message any) (re
 	return reply
 }
 
-// answer waits for a message of the witness.
+// receiveReply waits for a message from the witness.
 func answer[T ha.Message](v *voter) (reply T, err error) {
 	kind, body, err := v.conn.Receive()
 	if err != nil {
@@ -85,7 +85,7 @@ func answer[T ha.Message](v *voter) (reply T, err error) {
 	return reply, nil
 }
 
-// heartbeat renews guests and returns when all were granted.
+// heartbeat renews the leases and fails the test unless all are granted.
 func (v *voter) heartbeat(t *testing.T, renewals ...ha.Record) ha.Ack {
 	t.Helper()
 	v.seq++
@@ -153,7 +153,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	owner.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a", Standby: "b"})
 
 	posing := *evil
-	posing.Cluster = shop.Cluster // the certificate stays its own
+	posing.Cluster = shop.Cluster // but keeps its own certificate
 	for name, id := range map[string]*transport.Identity{"another cluster": evil, "another authority": &posing} {
 		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
 		if err == nil {
@@ -164,13 +164,13 @@ func TestStrangersAreRefused(t *testing.T) {
 		}
 	}
 	renamed := *second(t, shop, "c")
-	renamed.Node = "b" // a member under another member's name
+	renamed.Node = "b" // a member that uses another member's name
 	if conn, err := renamed.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options()); err == nil {
 		conn.Close()
 		t.Error("a node was taken for another")
 	}
 
-	// On its own connection a member cannot speak in another's name.
+	// A member cannot send messages in another node's name on its own connection.
 	liar := dial(t, second(t, shop, "b"), addr, dir)
 	if err := liar.conn.Send(kindHeartbeat, ha.Heartbeat{From: "a", Boot: 9, Seq: 9}); err != nil {
 		t.Fatal(err)
@@ -178,7 +178,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	if _, _, err := liar.conn.Receive(); err == nil {
 		t.Error("a lie was answered")
 	}
-	// A claim while the owner's lease lasts is refused; the owner goes on.
+	// A claim is refused while the owner's lease is valid, and the owner keeps renewing.
 	standby := dial(t, second(t, shop, "b"), addr, dir)
 	if reply := standby.claim(t, ha.Claim{ID: 1, To: 1, Guest: "g", Prior: 1, Epoch: 2}); reply.OK {
 		t.Errorf("a claim under a lease: %+v", reply)

@@ -8,26 +8,26 @@ import (
 	"vmctl/ha"
 )
 
-// What one cluster may take of a witness, so that one that is broken or hostile
-// costs the others nothing. Nodes stay far below.
+// Per-cluster resource limits, which keep a broken or hostile cluster from affecting the others.
+// Normal nodes stay far below them.
 const (
-	maxLinks    = 4       // lease connections at once
-	maxNodes    = 64      // names of nodes heard since the start
-	maxGuests   = 1024    // records stored, and guests claimed
-	maxID       = 128     // bytes of a guest's or node's id
-	maxFrame    = 1 << 20 // bytes of one message
-	maxRate     = 200     // messages a second on a connection
-	maxBuffered = 4 << 20 // bytes of unfinished messages, all clusters together
+	maxLinks    = 4       // concurrent lease connections
+	maxNodes    = 64      // distinct node names seen since startup
+	maxGuests   = 1024    // stored records, and claimed guests
+	maxID       = 128     // bytes in a guest or node ID
+	maxFrame    = 1 << 20 // bytes in one message
+	maxRate     = 200     // messages per second and connection
+	maxBuffered = 4 << 20 // bytes of incomplete messages across all clusters
 
-	// silence ends a connection on which nothing came for so long, or that does
-	// not take what is sent to it.
+	// linkTimeout is how long a connection may deliver no message before it is dropped. It also
+	// catches a node that stops reading, because a link with unsent data is not read.
 	silence = 5 * time.Second
 )
 
 var errLimit = errors.New("over the limit of a witness for one cluster")
 
-// bounds refuses a message that would make the cluster's core grow beyond its
-// limits. It looks at sizes only.
+// checkLimits rejects a message that would grow the cluster's core beyond its limits. It checks
+// sizes only.
 func (c *cluster) bounds(m ha.Message) error {
 	if err := c.known.node(m.Sender()); err != nil {
 		return err
@@ -63,8 +63,8 @@ func ids(list ...string) error {
 	return nil
 }
 
-// known counts what a core remembers for good. Maps are made when they are
-// needed: most clusters have two nodes and never claim.
+// coreUsage counts the nodes and claims that a core remembers indefinitely. The map is allocated on
+// demand, because most clusters have two nodes and never claim a guest.
 type known struct {
 	nodes  []ha.NodeID
 	claims map[claimant]struct{}
@@ -103,7 +103,7 @@ func (k *known) claim(node ha.NodeID, guest ha.GuestID) error {
 	return nil
 }
 
-// renewed refuses a heartbeat that would bring too many guests into the core.
+// checkRenewals rejects a heartbeat that would add too many guests to the core.
 func (k *known) renewed(core *ha.Witness, renewals []ha.Record) error {
 	if n := core.Guests(); n+len(renewals) > maxGuests {
 		for i := range renewals {
@@ -118,8 +118,8 @@ func (k *known) renewed(core *ha.Witness, renewals []ha.Record) error {
 	return nil
 }
 
-// largest is the link that holds most: whoever fills what is everybody's loses
-// it, not who comes with a little more.
+// largestLink returns the link with the most buffered bytes. When the shared buffer limit is
+// exceeded, this link is dropped rather than the one that added the last few bytes.
 func (p *loop) largest() (most *link) {
 	for _, l := range p.links {
 		if most == nil || l.counted > most.counted {

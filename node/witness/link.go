@@ -13,8 +13,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// link is one lease connection of a node. It is the loop's: a few hundred bytes
-// while it is quiet.
+// link is a node's lease connection. Only the event loop may access it. An idle link uses a few
+// hundred bytes.
 type link struct {
 	fd      int
 	cluster *cluster
@@ -23,18 +23,18 @@ type link struct {
 	from    lease.Decoder
 	form    lease.Encoder
 
-	sealed []byte // a part of a record
-	plain  []byte // a part of a frame, or frames that wait for the cluster's store
+	sealed []byte // incomplete TLS record
+	plain  []byte // incomplete frame, or frames waiting for the cluster's pending write
 	unsent []byte
 
-	counted int // bytes of these that the loop's account has
+	counted int // buffered bytes included in loop.buffered
 	heard   ha.Time
-	frames  uint32 // since the last sweep
-	armed   uint32 // what epoll waits for
+	frames  uint32 // received since the last sweep
+	armed   uint32 // events registered with epoll
 	closed  bool
 }
 
-// newLink takes a connection over from the process that made its handshake.
+// newLink takes over a connection from the porter, which performed its handshake.
 func newLink(from porter.Link, c *cluster) *link {
 	return &link{
 		fd: from.FD, cluster: c, node: ha.NodeID(from.Node), in: from.In, out: from.Out, heard: ha.Time(guard.Now()),
@@ -42,14 +42,15 @@ func newLink(from porter.Link, c *cluster) *link {
 	}
 }
 
-// held is how many bytes the link makes the witness keep.
+// buffered returns the number of bytes in the link's buffers.
 func (l *link) held() int { return len(l.sealed) + len(l.plain) + len(l.unsent) }
 
-// quick is how much is read at once from a link that is not in the middle of a
-// message: a few heartbeats. It bounds what one link may make of the loop's turn.
+// smallReadSize is the read size for a link with no buffered data, enough for a few heartbeats. It
+// limits how much of a loop iteration one link can take.
 const quick = 4 << 10
 
-// receive reads what came and appends to plain what it opened.
+// receive reads from the socket, decrypts all complete records, and appends their contents to
+// plain.
 func (l *link) receive(scratch, plain []byte) ([]byte, error) {
 	n := copy(scratch, l.sealed)
 	most := len(scratch)
@@ -88,7 +89,7 @@ func (l *link) receive(scratch, plain []byte) ([]byte, error) {
 	return plain, nil
 }
 
-// keep copies what is left for later; nothing is nil, so that a quiet link has
+// saveRemainder copies rest into dst. It returns nil if rest is empty, so that an idle link holds
 // no buffers.
 func keep(to, left []byte) []byte {
 	if len(left) == 0 {
@@ -97,8 +98,8 @@ func keep(to, left []byte) []byte {
 	return append(to[:0], left...)
 }
 
-// send makes a frame of a message and writes what the socket takes of it.
-// scratch saves making room for it.
+// send encodes and encrypts a message, writes as much as the socket accepts, and buffers the rest.
+// scratch is reused to avoid allocations.
 func (l *link) send(m ha.Message, scratch *[]byte) error {
 	kind, body, err := l.form.Frame(m)
 	if err != nil {

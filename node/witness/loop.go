@@ -16,26 +16,25 @@ import (
 	"vmctl/vm/guard"
 )
 
-// loop owns every lease connection and steps every cluster's core, in one
-// goroutine: a thousand quiet pairs cost it no stacks and no buffers. It never
-// waits for the disk: a cluster that has something to store waits for the
-// writer, and the others go on.
+// loop is the event loop. It owns every lease connection and steps every cluster's core in one
+// goroutine, so a thousand idle clusters need no stacks or buffers. The loop never blocks on the
+// disk: a cluster with actions to persist waits for the writer while the other clusters continue.
 type loop struct {
 	log     *slog.Logger
-	poll    int // epoll
-	bell    int // eventfd: something came from another goroutine
+	poll    int
+	bell    int // eventfd through which other goroutines wake the loop
 	links   map[int]*link
 	scratch []byte
 	plain   []byte
 	out     []byte
-	held    int // bytes that links hold
+	held    int // bytes buffered by all links
 	swept   time.Time
-	changed bool // connections came or went since the last sweep
-	calm    int  // sweeps without that
+	changed bool // a connection was opened or closed since the last sweep
+	calm    int  // consecutive idle sweeps
 	tidy    func(first bool)
 
 	writer  *writer
-	queue   []*cluster // have something to store
+	queue   []*cluster // clusters with actions to persist
 	failing bool
 	fatal   error
 
@@ -62,10 +61,10 @@ func newLoop(w *writer, log *slog.Logger) (*loop, error) {
 	}, nil
 }
 
-// ring wakes the loop.
+// wake interrupts the loop's epoll wait.
 func (p *loop) ring() { _, _ = unix.Write(p.bell, []byte{1, 0, 0, 0, 0, 0, 0, 0}) }
 
-// add hands a new link to the loop.
+// add passes a new link to the loop. It may be called from any goroutine.
 func (p *loop) add(l *link) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -77,8 +76,8 @@ func (p *loop) add(l *link) {
 	p.ring()
 }
 
-// run serves until ctx ends or the store is of no more use. Every socket is
-// closed then.
+// run serves the links until ctx is done or the store fails permanently. It closes all sockets
+// before it returns.
 func (p *loop) run(ctx context.Context) error {
 	defer p.end()
 	stop := context.AfterFunc(ctx, p.ring)
@@ -119,10 +118,11 @@ func (p *loop) end() {
 	}
 }
 
-// close lets go of what the loop itself holds, after everything that rings.
+// close releases the loop's own descriptors. It must be called after the last call to wake.
 func (p *loop) close() error { return errors.Join(unix.Close(p.bell), unix.Close(p.poll)) }
 
-// welcome takes new links in. A node has one link: its newest.
+// registerNewLinks adds the links queued by add to epoll. A node's new link replaces its previous
+// one.
 func (p *loop) welcome() {
 	p.mu.Lock()
 	fresh := p.fresh
@@ -153,7 +153,7 @@ func (p *loop) welcome() {
 	}
 }
 
-// drop ends a link.
+// drop closes a link and removes it from the loop.
 func (p *loop) drop(l *link, why error) {
 	if l.closed {
 		return
@@ -162,8 +162,8 @@ func (p *loop) drop(l *link, why error) {
 	p.held -= l.counted
 	delete(p.links, l.fd)
 	l.cluster.remove(l)
-	// Said, not left to the closing: while Go still has its copy of the
-	// descriptor, epoll would go on telling of a number that is another's by then.
+	// Deregister explicitly. While Go still holds a duplicate of the descriptor, closing it would
+	// leave epoll reporting events for a number that may have been reused.
 	_ = unix.EpollCtl(p.poll, unix.EPOLL_CTL_DEL, l.fd, nil)
 	_ = unix.Close(l.fd)
 	p.changed = true
@@ -174,8 +174,8 @@ func (p *loop) drop(l *link, why error) {
 	p.log.Log(context.Background(), level, "lease connection ended", "cluster", l.cluster.name, "node", l.node, "error", why)
 }
 
-// use runs work on a link, keeps the account of what it holds, and has epoll
-// wait for what can be done next.
+// withLink runs work, then updates the buffer accounting and the link's epoll events. It drops the
+// link on error, and drops the largest link if maxBuffered is exceeded.
 func (p *loop) use(l *link, work func() error) {
 	err := work()
 	if l.closed {
@@ -198,7 +198,7 @@ func (p *loop) arm(l *link) error {
 	want := uint32(unix.EPOLLIN)
 	switch {
 	case l.unsent != nil:
-		want = unix.EPOLLOUT // who does not listen is not listened to
+		want = unix.EPOLLOUT // backpressure: stop reading until the node reads
 	case l.cluster.held != nil:
 		want = 0
 	}
@@ -209,7 +209,7 @@ func (p *loop) arm(l *link) error {
 	return unix.EpollCtl(p.poll, unix.EPOLL_CTL_MOD, l.fd, &unix.EpollEvent{Events: want, Fd: int32(l.fd)})
 }
 
-// ready does what epoll says can be done.
+// handleEvents writes to or reads from a link that epoll reported as ready.
 func (p *loop) ready(l *link, events uint32) {
 	if events&(unix.EPOLLERR|unix.EPOLLHUP) != 0 {
 		p.drop(l, record.ErrClosed)
@@ -237,8 +237,8 @@ func (p *loop) ready(l *link, events uint32) {
 	})
 }
 
-// frames steps the core with every whole message, until it has something to
-// store.
+// processFrames steps the core with each complete message in plain. It stops when the core has
+// actions to persist or the link has unsent data, and buffers the remainder.
 func (p *loop) frames(l *link, plain []byte) error {
 	for l.cluster.held == nil && !l.closed && l.unsent == nil {
 		size, kind, body, err := wire.CutFrame(plain, maxFrame)
@@ -266,8 +266,8 @@ func (p *loop) frames(l *link, plain []byte) error {
 	return nil
 }
 
-// step feeds a core one event. What must be durable goes to the writer, and the
-// rest waits for it.
+// step feeds one event to a cluster's core. If any resulting action must be persisted, the cluster
+// is queued for the writer and the other actions wait for the write.
 func (p *loop) step(c *cluster, event ha.Event) {
 	actions := c.core.Step(ha.Time(guard.Now()), event)
 	if durable(actions) > 0 {

@@ -10,12 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mapping is a part of the address space.
+// mapping is a range of the process's address space.
 type mapping struct{ start, end uintptr }
 
-// filePages finds the mappings of files that cannot be written and hold no page
-// of this process's own: the program's code, what it knows at its start, the
-// store.
+// readOnlyFileMappings returns the read-only file mappings that contain no anonymous pages, such as
+// the program's code and constants and the store.
 func filePages() (found []mapping, err error) {
 	maps, err := os.Open("/proc/self/smaps")
 	if err != nil {
@@ -29,7 +28,7 @@ func filePages() (found []mapping, err error) {
 		switch {
 		case len(fields) >= 5 && strings.Contains(fields[0], "-"):
 			_, err := fmt.Sscanf(fields[0], "%x-%x", &m.start, &m.end)
-			candidate = err == nil && fields[1][1] != 'w' && fields[4] != "0" // an inode
+			candidate = err == nil && fields[1][1] != 'w' && fields[4] != "0" // nonzero inode
 		case candidate && fields[0] == "Anonymous:":
 			if fields[1] == "0" {
 				found = append(found, m)
@@ -40,16 +39,15 @@ func filePages() (found []mapping, err error) {
 	return found, nil
 }
 
-// dropFilePages lets go of the pages of files that were needed once: the
-// program's code for its start, the store for loading it. What is needed again
-// comes back from the page cache.
+// dropFilePages unmaps file-backed pages that were needed only once, such as startup code and the
+// store pages read while loading. Pages that are needed again fault back in from the page cache.
 func dropFilePages() error {
 	files, err := filePages()
 	if err != nil {
 		return err
 	}
 	for _, m := range files {
-		// By address: these are not the Go heap's.
+		// Use the raw system call, because these addresses are outside the Go heap.
 		if _, _, errno := unix.Syscall(unix.SYS_MADVISE, m.start, m.end-m.start, unix.MADV_DONTNEED); errno != 0 {
 			return fmt.Errorf("let go of file pages: %w", errno)
 		}
@@ -57,23 +55,24 @@ func dropFilePages() error {
 	return nil
 }
 
-// What <linux/userfaultfd.h> calls these.
+// Constants from <linux/userfaultfd.h>.
 const (
-	uffdUserModeOnly = 1          // open: no faults of the kernel's own are to be seen
-	uffdAPI          = 0xaa       // the only version
-	uffdWPAsync      = 1 << 15    // feature: no fault is ever reported
-	uffdModeWP       = 1 << 1     // register: for write protection
+	uffdUserModeOnly = 1          // open flag: ignore kernel-mode faults
+	uffdAPI          = 0xaa       // the only API version
+	uffdWPAsync      = 1 << 15    // feature: faults are never reported
+	uffdModeWP       = 1 << 1     // register mode: write protection
 	uffdioAPI        = 0xc018aa3f // ioctls
 	uffdioRegister   = 0xc020aa00
 )
 
-// mapSingly has the kernel map pages of files one at a time. It maps sixteen
-// around each that is touched, if they are in the page cache: for a small part of
-// a large program, used here and there, three of four that nobody asked for. It
-// leaves that be where a userfaultfd is registered for write protection. None is
-// ever protected and, being asynchronous, none would be reported: nobody reads
-// the descriptor, which stays open for the life of the process. A kernel that
-// does not know this (before 6.7), or a sandbox that forbids it, maps on.
+// disableFaultAround makes the kernel map file pages one at a time. By default the kernel maps 16
+// cached pages around each fault. For a witness, which uses scattered parts of a large binary,
+// three out of four of those pages are never used.
+//
+// The kernel skips fault-around in ranges that are registered with a userfaultfd for write
+// protection. No page is ever protected, and asynchronous mode reports no faults, so nothing reads
+// the descriptor. It stays open for the life of the process. On kernels before 6.7, or in a sandbox
+// that forbids userfaultfd, the call fails and fault-around stays enabled.
 func mapSingly() error {
 	fd, _, errno := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|uffdUserModeOnly, 0, 0)
 	if errno != 0 {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// resident is how many kB of the mapping of a file are mapped.
+// residentKB returns the resident size of a file's mapping in kB.
 func resident(t *testing.T, path string) int {
 	t.Helper()
 	data, err := os.ReadFile("/proc/self/smaps")

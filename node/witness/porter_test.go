@@ -18,7 +18,7 @@ import (
 	"vmctl/node/transport"
 )
 
-// porters are the child processes of this one that make handshakes.
+// porterPIDs returns the PIDs of this process's porters, the TLS handshake helpers.
 func porters(t *testing.T) (pids []int) {
 	t.Helper()
 	tasks, err := os.ReadDir("/proc/self/task")
@@ -28,7 +28,7 @@ func porters(t *testing.T) (pids []int) {
 	for _, task := range tasks {
 		data, err := os.ReadFile("/proc/self/task/" + task.Name() + "/children")
 		if err != nil {
-			continue // a thread that ended
+			continue // the thread has exited
 		}
 		for _, text := range strings.Fields(string(data)) {
 			pid, err := strconv.Atoi(text)
@@ -43,7 +43,7 @@ func porters(t *testing.T) (pids []int) {
 	return pids
 }
 
-// until polls for what another process does.
+// waitUntil polls until done returns true, and fails the test on timeout.
 func until(t *testing.T, what string, within time.Duration, done func() bool) {
 	t.Helper()
 	for began := time.Now(); !done(); time.Sleep(10 * time.Millisecond) {
@@ -53,7 +53,7 @@ func until(t *testing.T, what string, within time.Duration, done func() bool) {
 	}
 }
 
-// knock has a stranger stand in the door, so that there is a porter.
+// openIdleConn opens an idle connection so that a porter is started, and returns the porter's PID.
 func knock(t *testing.T, addr string) (conn net.Conn, pid int) {
 	t.Helper()
 	conn, err := net.Dial("tcp", addr)
@@ -65,7 +65,7 @@ func knock(t *testing.T, addr string) (conn net.Conn, pid int) {
 	return conn, porters(t)[0]
 }
 
-// reaches dials until there is an answer: a node does so for good.
+// dialWithRetry dials until it succeeds, as a node does, and fails the test on timeout.
 func reaches(t *testing.T, id *transport.Identity, addr, dir string, within time.Duration) *voter {
 	t.Helper()
 	for began := time.Now(); ; {
@@ -80,8 +80,8 @@ func reaches(t *testing.T, id *transport.Identity, addr, dir string, within time
 	}
 }
 
-// A porter that dies or hangs costs the handshakes under way. The links go on,
-// nothing of it stays, and the next one lets nodes in.
+// TestPorterFailure checks that a porter that dies or hangs loses only the handshakes in progress.
+// Existing links continue, nothing is left behind, and the next porter admits nodes.
 func TestPorterThatEndsBadly(t *testing.T) {
 	for name, do := range map[string]func(pid int) error{
 		"killed":  func(pid int) error { return unix.Kill(pid, unix.SIGKILL) },
@@ -123,8 +123,8 @@ func TestPorterThatEndsBadly(t *testing.T) {
 	}
 }
 
-// The porter is there while somebody comes, and its sockets and memory go with
-// it. Its end costs nobody anything.
+// TestPorterExitsWhenIdle checks that a porter runs only while connections arrive, and that its
+// exit affects no link.
 func TestPorterGoesWhenItIsCalm(t *testing.T) {
 	dir := t.TempDir()
 	addr, _ := start(t, dir)

@@ -12,12 +12,10 @@ import (
 	"vmctl/node/transport"
 )
 
-// tokenFile holds the token that enrols the next cluster. It is replaced when
-// it is used.
+// tokenFile holds the token for the next enrolment. The token is replaced after each use.
 const tokenFile = "token"
 
-// ReadToken returns the token that enrols the next cluster with the witness
-// whose state directory is given.
+// ReadToken returns the token for the next enrolment from a witness's state directory.
 func ReadToken(stateDir string) (string, error) {
 	data, err := os.ReadFile(filepath.Join(stateDir, tokenFile))
 	if err != nil {
@@ -26,8 +24,8 @@ func ReadToken(stateDir string) (string, error) {
 	return string(bytes.TrimSpace(data)), nil
 }
 
-// ensureToken makes a token if there is none, or if a power cut left a file
-// without one.
+// ensureToken creates a token unless the file holds a valid one for this witness. A power failure
+// can leave the file empty.
 func (w *Witness) ensureToken() error {
 	text, err := ReadToken(w.config.StateDir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -55,8 +53,8 @@ func (w *Witness) newToken() error {
 	return nil
 }
 
-// useToken checks a secret against the token, asks check, and makes a new
-// token, so that each is good once.
+// useToken verifies secret against the current token and calls check. If both succeed, it replaces
+// the token, so that each token is valid once.
 func (w *Witness) useToken(secret []byte, check func() error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

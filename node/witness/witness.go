@@ -23,13 +23,13 @@ import (
 	"vmctl/store"
 )
 
-// Config is how a witness was started.
+// Config holds the settings of a witness.
 type Config struct {
 	Name     string
 	StateDir string
 	Listen   string
-	Lean     bool           // the process is nothing but this witness: give memory back
-	Porter   porter.Command // runs porter.Main
+	Lean     bool           // return memory to the OS; for a process that runs only this witness
+	Porter   porter.Command // command that runs the TLS handshake helper, porter.Main
 	Log      *slog.Logger
 }
 
@@ -49,10 +49,10 @@ func (c *Config) check() error {
 	return nil
 }
 
-// maxName bounds the names of witnesses and clusters, which people see.
+// maxNameLength limits the display names of witnesses and clusters.
 const maxName = 63
 
-// selfRecord is the witness's own identity.
+// selfRecord is the witness's stored identity. Boot counts its starts.
 type selfRecord struct {
 	ID   string `msgpack:"id"`
 	Name string `msgpack:"name"`
@@ -61,7 +61,7 @@ type selfRecord struct {
 	Boot uint64 `msgpack:"boot"`
 }
 
-// clusterRecord is a cluster that enrolled.
+// clusterRecord is the stored record of an enrolled cluster.
 type clusterRecord struct {
 	Name   string `msgpack:"name"`
 	CACert []byte `msgpack:"ca_cert"`
@@ -87,7 +87,7 @@ type Witness struct {
 	clusters map[string]*cluster
 }
 
-// Run serves until ctx ends. ready is called with the address listened on.
+// Run runs a witness until ctx is done. It calls ready with the listening address.
 func Run(ctx context.Context, config Config, ready func(addr string)) (err error) {
 	if err := config.check(); err != nil {
 		return err
@@ -120,7 +120,7 @@ func Run(ctx context.Context, config Config, ready func(addr string)) (err error
 	return w.serve(ctx, listener)
 }
 
-// bindWait is how long the porter of a witness that was killed may still have the address.
+// bindRetryTimeout is how long the porter of a killed witness may still hold the listening address.
 const bindWait = 2 * time.Second
 
 func bind(addr string) (*net.TCPListener, error) {
@@ -135,8 +135,8 @@ func bind(addr string) (*net.TCPListener, error) {
 	return listener.(*net.TCPListener), nil
 }
 
-// serve runs the loop, the writer and the door's keeper; each waits for who
-// uses it.
+// serve runs the event loop, the writer and the porter's supervisor. Each is stopped only after the
+// components that use it.
 func (w *Witness) serve(ctx context.Context, listener *net.TCPListener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -166,7 +166,7 @@ func (w *Witness) serve(ctx context.Context, listener *net.TCPListener) error {
 	return errors.Join(failed, err, loop.close())
 }
 
-// Take implements porter.House: it gives a node's link to the loop.
+// Take passes an authenticated link from the porter to the event loop.
 func (w *Witness) Take(l porter.Link) {
 	c := w.find(l.Cluster)
 	if c == nil {
@@ -177,7 +177,8 @@ func (w *Witness) Take(l porter.Link) {
 	w.loop.add(newLink(l, c))
 }
 
-// begin loads or makes the identity, counts this start, and opens the clusters.
+// load loads or creates the witness's identity, increments its boot counter, and opens the enrolled
+// clusters.
 func (w *Witness) begin() error {
 	err := w.db.Update(func(tx *store.Tx) error {
 		row, err := selfTable.Get(tx, only)
@@ -223,7 +224,8 @@ func newSelf(name string) (selfRecord, error) {
 
 var errUnknown = errors.New("this witness does not know the cluster")
 
-// Authority implements porter.House.
+// Authority returns the CA certificate of an enrolled cluster. The porter uses it to authenticate
+// nodes.
 func (w *Witness) Authority(id string) ([]byte, error) {
 	record, err := w.stored(id)
 	if errors.Is(err, store.ErrNotFound) {

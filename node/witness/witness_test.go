@@ -25,10 +25,10 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// childDir, set, makes the test's program a witness of that state directory.
+// witnessDirEnv, if set, makes the test binary run a witness with that state directory.
 const childDir = "VMCTL_TEST_WITNESS"
 
-// isPorter, set, makes it a witness's porter.
+// porterEnv, if set, makes the test binary run a porter.
 const isPorter = "VMCTL_TEST_PORTER"
 
 func TestMain(m *testing.M) {
@@ -52,7 +52,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// child runs a witness in a process of its own.
+// startProcess runs a witness in a child process.
 func child(t *testing.T, dir string) (cmd *exec.Cmd, addr string) {
 	t.Helper()
 	cmd = exec.Command(os.Args[0])
@@ -73,7 +73,7 @@ func child(t *testing.T, dir string) (cmd *exec.Cmd, addr string) {
 	return cmd, strings.TrimSpace(line)
 }
 
-// kill ends a child as a power cut does: it may be called again.
+// kill kills a child process abruptly, as a power failure would. It may be called more than once.
 func kill(cmd *exec.Cmd) {
 	_ = cmd.Process.Kill()
 	_ = cmd.Wait()
@@ -86,7 +86,7 @@ func config(dir string) Config {
 	}
 }
 
-// start runs a witness in this process; stop waits for its end.
+// start runs a witness in this process. stop waits for the witness to exit.
 func start(t *testing.T, dir string) (addr string, stop func()) {
 	t.Helper()
 	return startWith(t, config(dir))
@@ -131,7 +131,7 @@ func readToken(t *testing.T, dir string) transport.Token {
 	return token
 }
 
-// found makes the first node of a cluster.
+// newCluster returns the identity of the first node of a new cluster.
 func found(t *testing.T, name, node string) *transport.Identity {
 	t.Helper()
 	id, err := transport.Found(uuid.NewString(), name, node)
@@ -141,7 +141,7 @@ func found(t *testing.T, name, node string) *transport.Identity {
 	return id
 }
 
-// second makes another node of the cluster, as a join does.
+// joinNode joins another node to the cluster and returns its identity.
 func second(t *testing.T, id *transport.Identity, node string) *transport.Identity {
 	t.Helper()
 	token := transport.Token{Kind: transport.JoinToken, Secret: make([]byte, 20), Fingerprint: transport.Fingerprint(id.CACert)}
@@ -196,13 +196,12 @@ func TestEnrolOnce(t *testing.T) {
 	}
 }
 
-// served waits until somebody answers at the witness's door: a porter may have
-// to be started, which takes this machine longer than a node waits before it
-// tries again.
+// waitForPorter waits until the witness responds to a connection. Starting a porter can take longer
+// than the dial timeout on a slow test machine.
 func served(addr string) {
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
-		return // what comes next says so
+		return // the caller's next step reports the error
 	}
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
@@ -224,7 +223,8 @@ func refusal(err error) api.Code {
 	return api.Code(refused.Code)
 }
 
-// Whoever holds a good token gets a place of its own and nothing of others'.
+// TestEnrolCannotAffectOtherClusters checks that a valid token gives no access to another cluster's
+// state.
 func TestEnrolmentsThatReachForOthers(t *testing.T) {
 	dir := t.TempDir()
 	addr, stop := start(t, dir)

@@ -8,13 +8,13 @@ import (
 	"vmctl/store"
 )
 
-// writer makes votes durable, those of all clusters that wait in one
-// transaction. It has one batch at a time.
+// writer persists votes. It commits the votes of all waiting clusters in one transaction, one batch
+// at a time.
 type writer struct {
 	db      *store.DB
 	batches chan []*cluster
-	done    chan []error // of the batch under way
-	batch   []*cluster   // the loop's: what is under way
+	done    chan []error // per-cluster results of the current batch
+	batch   []*cluster   // batch in progress; owned by the event loop
 	ring    func()
 }
 
@@ -22,8 +22,8 @@ func newWriter(db *store.DB) *writer {
 	return &writer{db: db, batches: make(chan []*cluster), done: make(chan []error, 1)}
 }
 
-// offer begins a batch, if none is under way. The clusters' held actions must
-// stay as they are until it is done.
+// trySubmit starts writing a batch and returns true, unless another batch is in progress. The
+// clusters' pending actions must not change until the batch is done.
 func (w *writer) offer(batch []*cluster) bool {
 	if w.batch != nil {
 		return false
@@ -33,7 +33,7 @@ func (w *writer) offer(batch []*cluster) bool {
 	return true
 }
 
-// run stores batches until there are no more.
+// run writes batches until the batches channel is closed.
 func (w *writer) run() {
 	for batch := range w.batches {
 		w.done <- w.store(batch)
@@ -41,8 +41,9 @@ func (w *writer) run() {
 	}
 }
 
-// store writes a batch. If it fails as a whole, each cluster has its own try: a
-// record that cannot be stored must not take the others' votes along.
+// store writes a batch and returns one error per cluster. If the transaction fails, each cluster is
+// retried on its own, so that one bad record does not block the other clusters' votes. There is no
+// retry if the store is full or unusable.
 func (w *writer) store(batch []*cluster) []error {
 	errs := make([]error, len(batch))
 	err := w.write(batch...)
@@ -70,7 +71,7 @@ func (w *writer) write(batch ...*cluster) error {
 	})
 }
 
-// durable is how many actions, which stand first, must be stored.
+// countDurable returns the number of leading actions that must be persisted.
 func durable(actions []ha.Action) int {
 	for i, action := range actions {
 		switch action.(type) {
@@ -82,12 +83,12 @@ func durable(actions []ha.Action) int {
 	return len(actions)
 }
 
-// fatal says that the store takes no more writes before it is opened anew.
+// isFatalStoreError reports whether the store accepts no more writes until it is reopened.
 func fatal(err error) bool {
 	return errors.Is(err, store.ErrUncertain) || errors.Is(err, store.ErrCorrupt) || errors.Is(err, store.ErrClosed)
 }
 
-// stored goes on with the clusters of a batch that is done.
+// finishBatch resumes the clusters of the writer's batch if that batch has completed.
 func (p *loop) stored() {
 	var errs []error
 	select {
@@ -112,7 +113,8 @@ func (p *loop) stored() {
 	}
 }
 
-// alarm says once that votes cannot be stored, and once that they can again.
+// reportStoreResult logs once when votes can no longer be stored and once on recovery. A fatal
+// error stops the loop.
 func (p *loop) alarm(err error) {
 	switch {
 	case err == nil && p.failing:
