@@ -10,7 +10,7 @@ import (
 	"vmctl/node/records"
 )
 
-// Alarms.
+// Alarm kinds.
 const (
 	alarmAway = "backup-place-away"
 	alarmFull = "backup-place-full"
@@ -20,11 +20,11 @@ const (
 	alarmWaits = "backup-needed"
 )
 
-// awayLeast is how long a backup waits before that is an alarm: a disk that is there on Mondays
-// is none.
+// unreachableAlarmDelay is how long a copy may be pending before its unreachable target raises an
+// alarm. The delay tolerates removable disks that are attached only part of the time.
 const awayLeast = 12 * time.Hour
 
-// watch raises the alarms about the backups of this node's guests, and ends them.
+// updateAlarms raises and clears the backup alarms for the guests that this node owns.
 func (b *Backups) watch(now time.Time) error {
 	places, err := b.Book.places()
 	if err != nil {
@@ -52,7 +52,7 @@ func (b *Backups) watch(now time.Time) error {
 	b.Alarms.Set(alarmFull, "", len(full) > 0, "no room for backups in "+placesText(places, full))
 	low := b.lowPlaces(places, rows)
 	unseen := func(p records.BackupPlace) bool { _, seen := b.low.Load(p.Name); return !seen }
-	if low != "" || !slices.ContainsFunc(places, unseen) { // else the word of an earlier agent stands
+	if low != "" || !slices.ContainsFunc(places, unseen) { // otherwise keep the previous agent's alarm state
 		b.Alarms.Set(alarmLow, "", low != "", "backups will soon have no room in "+low)
 	}
 	plans := map[string][]records.BackupPlan{}
@@ -75,15 +75,16 @@ func (b *Backups) watch(now time.Time) error {
 			}
 		}
 		tried := failedTrial(rows, g.ID)
-		bad := tried != nil && g.IsMine() && (isDamaged(tried) || speaks(g, login)) // else it could not have shown more
+		bad := tried != nil && g.IsMine() && (isDamaged(tried) || speaks(g, login)) // a silent backup of a silent guest proves nothing
 		b.Alarms.Set(alarmBad, g.Name(), bad, badText(g.Name(), tried))
 		b.Alarms.Set(alarmLate, g.Name(), len(text) > 0, "the last backups of "+g.Name()+" were missed: "+strings.Join(text, ", "))
 	}
 	return nil
 }
 
-// failedTrial is the last test of a guest's backups that has failed and still counts; nil: there is none.
-// A newer backup that works in another place makes up for one that does not start, and not for damage.
+// lastFailedTest returns the latest failed restore test of a guest that still counts, or nil. A
+// newer backup that passed in another target supersedes a boot failure, but does not supersede
+// damage.
 func failedTrial(rows []records.BackupGuest, vm string) (last *records.BackupTrial) {
 	for _, r := range rows {
 		t := r.Tried

@@ -11,7 +11,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestAlarms begin and end with their causes, and are those of the node that has the guest.
+// TestAlarms checks that alarms are raised and cleared with their causes, and only on the guest's
+// owner.
 func TestAlarms(t *testing.T) {
 	b := newBench(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
@@ -19,7 +20,7 @@ func TestAlarms(t *testing.T) {
 	g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web-uuid"})
 	b.Commands.Guests.Add(g)
 	b.desk.Told = nil
-	began := time.Now() // after the guest was made
+	began := time.Now() // after the guest's creation
 	b.must(b.Book.change(records.BackupPlanKey("nas", ""), func(r *records.Backup) error {
 		r.Plan = &records.BackupPlan{Place: "nas", Schedule: "hourly", Since: began}
 		return nil

@@ -15,7 +15,7 @@ import (
 	"vmctl/snapshot"
 )
 
-// Backups keeps guests in other places.
+// Backups copies guests to backup targets and restores them. It implements api.BackupKeeper.
 type Backups struct {
 	Commands  service.Beside
 	Snapshots *Snapshots
@@ -24,26 +24,26 @@ type Backups struct {
 
 	open  Openers
 	turns turns
-	life  atomic.Pointer[context.Context] // of the agent
+	life  atomic.Pointer[context.Context] // the agent's lifetime, set by Run
 
 	filling fillings
 
-	trials sync.Mutex // held while a backup runs as a guest
+	trials sync.Mutex // held while a test guest exists
 
-	low    sync.Map // why places are about to be full, by name
-	unused sync.Map // places that may have space that no backup needs
-	freed  sync.Map // when that was looked for last, by place and repository
+	low    sync.Map // target name -> low-space warning, or ""
+	unused sync.Map // names of targets that may hold unreferenced data
+	freed  sync.Map // "target/repository ID" -> time of the last prune
 }
 
-// there is a backup, and where it is.
+// storedBackup is a backup together with the target that holds it.
 type there struct {
 	snapshot.Snapshot
 	place records.BackupPlace
 	shelf *snapshot.Shelf
 
-	provenance provenance // as it is stored
+	provenance provenance // as stored with the backup
 	origin     origin
-	foreign    bool // another cluster wrote it
+	foreign    bool // written by another cluster
 }
 
 func (t there) view() api.Backup {
@@ -58,8 +58,8 @@ func (t there) view() api.Backup {
 	return v
 }
 
-// in gives the backups in a place, the oldest first. With an error there may be some all the
-// same.
+// listTarget returns the backups in a target, oldest first. It may return a partial list together
+// with an error.
 func (b *Backups) in(ctx context.Context, p records.BackupPlace) (list []there, err error) {
 	shelf, err := b.opens().shelf(ctx, p)
 	if err != nil {
@@ -75,8 +75,8 @@ func (b *Backups) in(ctx context.Context, p records.BackupPlace) (list []there, 
 	return list, err
 }
 
-// all gives the backups in all places, or in one, the oldest first, and says of the places
-// that cannot be read why.
+// listTargets returns the backups in the named target, or in all targets if the name is empty,
+// oldest first. unreachable holds the error of each target that could not be read completely.
 func (b *Backups) all(ctx context.Context, place string) (list []there, away map[string]error, err error) {
 	places, err := b.Book.places()
 	if err != nil {
@@ -108,8 +108,8 @@ func (b *Backups) all(ctx context.Context, place string) (list []there, away map
 	return list, away, nil
 }
 
-// of has the backups of one guest, which may be gone: by its UUID, its name now, or the name
-// that it had.
+// filterByGuest returns the backups of one guest, which may have been deleted. name is the guest's
+// UUID, its current name, or its name at the time of the backup.
 func (b *Backups) of(list []there, name string) []there {
 	uuid := name
 	if g, err := b.Commands.Guests.Named(name); err == nil {
@@ -158,15 +158,14 @@ func (b *Backups) Backups(ctx context.Context, name string) (out api.BackupList,
 	return out, nil
 }
 
-// turns has one copy at a time go to a place or come from there, and one backup of a guest be
-// made at a time.
+// jobLocks allows one transfer per target, and one backup per guest, at a time.
 type turns struct {
 	mu     sync.Mutex
 	places map[string]chan struct{}
 	guests map[string]bool
 }
 
-// guest says whether it is this one's turn; end gives it back.
+// tryLockGuest takes the guest's lock without waiting. ok is false if the lock is held.
 func (t *turns) guest(vm string) (end func(), ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -184,7 +183,7 @@ func (t *turns) guest(vm string) (end func(), ok bool) {
 	}, true
 }
 
-// place waits for the turn.
+// lockTarget waits for the target's lock, or until ctx is cancelled.
 func (t *turns) place(ctx context.Context, name string) (end func(), err error) {
 	t.mu.Lock()
 	if t.places == nil {

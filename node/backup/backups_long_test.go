@@ -16,7 +16,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// TestMadeTwice has another host make a place ready while this one does.
+// TestConcurrentInit checks that a repository is rejected if another host initialized the target at
+// the same time.
 func TestMadeTwice(t *testing.T) {
 	b, dir := newBench(t), t.TempDir()
 	p := records.BackupPlace{Name: "nas", URL: "dir:" + dir, Key: "a key"}
@@ -35,7 +36,7 @@ func TestMadeTwice(t *testing.T) {
 	}
 }
 
-// TestFullPlace fills a small file system: what is there stays whole, and there is no half a
+// TestFullTarget checks that a full file system leaves existing backups intact and no partial
 // backup.
 func TestFullPlace(t *testing.T) {
 	b := newBench(t)
@@ -60,7 +61,7 @@ func TestFullPlace(t *testing.T) {
 	}
 }
 
-// TestCopyStopped ends a copy as Ctrl-C does: the place can be used at once.
+// TestCancelledCopy checks that a target is usable immediately after a copy is cancelled.
 func TestCopyStopped(t *testing.T) {
 	b := newBench(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})

@@ -35,7 +35,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(shmtest.Main(m)) }
 
-// bench is a node without guests that has snapshots.
+// fixture is a node with a snapshot store and no guests.
 type bench struct {
 	*Backups
 	t    *testing.T
@@ -71,10 +71,11 @@ func noise(seed uint64, length int) []byte {
 	return data
 }
 
-// notForBackup is the name of a snapshot that its user has taken.
+// userSnapshotName looks like the name of a backup snapshot, but denotes a snapshot that the user
+// took.
 const notForBackup = prefix + "20261224-103015"
 
-// snapshot keeps a guest with this disk on the node.
+// snapshot stores a local snapshot of a guest with the given disk content.
 func (b *bench) snapshot(vmName, name string, disk []byte, changes ...func(*snapshot.Record)) snapshot.Snapshot {
 	b.t.Helper()
 	shelf, err := b.Snapshots.Local.Shelf(b.t.Context())
@@ -107,7 +108,7 @@ func (b *bench) place(name string) records.BackupPlace {
 	return p
 }
 
-// directory adds a place, and gives its path.
+// addDirectoryTarget adds a target in a temporary directory and returns the directory.
 func (b *bench) directory(name string) string {
 	b.t.Helper()
 	dir := b.t.TempDir()
@@ -116,7 +117,7 @@ func (b *bench) directory(name string) string {
 	return dir
 }
 
-// backup copies a snapshot to a place.
+// backup copies a snapshot to a target.
 func (b *bench) backup(place string, one snapshot.Snapshot) there {
 	b.t.Helper()
 	_, err := b.bring(b.t.Context(), b.place(place), one, quiet)
@@ -126,7 +127,7 @@ func (b *bench) backup(place string, one snapshot.Snapshot) there {
 	return found
 }
 
-// guest adds one of this node, which is off.
+// addGuest adds a stopped guest that this node owns.
 func (b *bench) guest(name string) *guest.Guest {
 	g := b.Commands.Guests.New(vm.Spec{Name: name, UUID: name + "-uuid"})
 	g.Place("a", 1)
@@ -134,7 +135,7 @@ func (b *bench) guest(name string) *guest.Guest {
 	return g
 }
 
-// flip damages all files that match a pattern.
+// corrupt flips one bit in each file that matches the pattern.
 func (b *bench) flip(pattern ...string) {
 	b.t.Helper()
 	paths, err := filepath.Glob(filepath.Join(pattern...))
@@ -149,12 +150,12 @@ func (b *bench) flip(pattern ...string) {
 
 func unheard(api.BackupWork) {}
 
-// file is what backups are written to.
+// memFile is an in-memory io.WriterAt that receives restored disks.
 type file []byte
 
 func (f file) WriteAt(p []byte, off int64) (int, error) { return copy(f[off:], p), nil }
 
-// has sees that a place has a backup with this disk.
+// expectBackup checks that the target holds the snapshot with the given disk content.
 func (b *bench) has(place string, one snapshot.Snapshot, disk []byte) {
 	b.t.Helper()
 	list, err := b.in(b.t.Context(), b.place(place))
@@ -182,8 +183,8 @@ func code(err error) api.Code {
 	return api.AsError(err).Code
 }
 
-// TestDirectory adds a directory, on this node and on one that has never seen it, and tells what
-// is wrong with others.
+// TestDirectoryTarget checks that a directory can be added as a new target and from another node,
+// and that invalid targets are rejected.
 func TestDirectory(t *testing.T) {
 	b, other := newBench(t), newBench(t)
 	dir := t.TempDir()
@@ -236,7 +237,7 @@ func TestDirectory(t *testing.T) {
 	b.has("nas", one, disk)
 }
 
-// bucket is a real S3 server on loopback, whose answers can be kept back.
+// startS3 starts an S3 server on loopback. The server returns 503 while unavailable is set.
 func bucket(t *testing.T) (url string, away *atomic.Bool) {
 	t.Helper()
 	away = &atomic.Bool{}
@@ -252,7 +253,8 @@ func bucket(t *testing.T) (url string, away *atomic.Bool) {
 	return server.URL, away
 }
 
-// TestBucket has to be there: a name that was mistyped makes none.
+// TestBucketMustExist checks that adding a target does not create its bucket, so a mistyped name
+// fails.
 func TestBucket(t *testing.T) {
 	b := newBench(t)
 	url, _ := bucket(t)
@@ -277,8 +279,8 @@ func TestBucket(t *testing.T) {
 	b.has("cloud", one, disk)
 }
 
-// TestPulledAway pulls a disk out in the middle of a copy. The snapshot waits, and is copied when
-// the disk is back.
+// TestDiskUnpluggedDuringCopy checks that the snapshot stays pending and is copied when the disk
+// returns.
 func TestPulledAway(t *testing.T) {
 	b := newBench(t)
 	dir := filepath.Join(t.TempDir(), "usb")
@@ -293,7 +295,7 @@ func TestPulledAway(t *testing.T) {
 		if !pulled && read > 0 {
 			pulled = true
 			b.must(os.Rename(dir, dir+"-pulled"))
-			b.must(os.Mkdir(dir, 0o700)) // what the disk was mounted on
+			b.must(os.Mkdir(dir, 0o700)) // the empty mount point
 		}
 	})
 	if !pulled {
@@ -326,7 +328,7 @@ func TestPulledAway(t *testing.T) {
 	}
 }
 
-// TestDisksTakeTurns mounts one disk after the other in the same place, sealed by the same key.
+// TestRotatingDisks checks that two disks with the same key can alternate at one target path.
 func TestDisksTakeTurns(t *testing.T) {
 	b := newBench(t)
 	dir := filepath.Join(t.TempDir(), "usb")
@@ -361,7 +363,8 @@ func TestDisksTakeTurns(t *testing.T) {
 	fresh.has("usb", later, disk)
 }
 
-// TestAgentEndsAtOnce although a place does not answer: guests would freeze.
+// TestShutdownDoesNotWaitForTarget checks that an unresponsive target cannot delay shutdown, which
+// would pause guests.
 func TestAgentEndsAtOnce(t *testing.T) {
 	var jobs sync.WaitGroup
 	answer := make(chan struct{})
@@ -375,8 +378,8 @@ func TestAgentEndsAtOnce(t *testing.T) {
 	leave(&jobs)
 }
 
-// TestSnapshotsForBackups that are of no use any more are removed; the newest makes the next one
-// small.
+// TestStaleBackupSnapshotsAreRemoved checks that only the newest backup snapshot, pending snapshots
+// and the user's snapshots remain.
 func TestSnapshotsForBackups(t *testing.T) {
 	b := newBench(t)
 	for _, name := range []string{"nas", "usb"} {

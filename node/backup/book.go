@@ -11,13 +11,15 @@ import (
 	"vmctl/store"
 )
 
-// Book is what both nodes have on record of backups.
+// Catalog is the cluster's record of backup targets, plans, restore tests and per-guest backup
+// status. Its rows are replicated to the peer, and the latest change wins. It is distinct from the
+// repository catalog that is stored inside each target.
 type Book struct {
 	DB   *store.DB
-	Soon func() // has the other node hear of a change
+	Soon func() // schedules a sync of the rows with the peer
 }
 
-// change writes a row. An error of change leaves it as it is.
+// update applies change to a row and stores the result. If change fails, the row is not modified.
 func (b *Book) change(key string, change func(*records.Backup) error) error {
 	err := b.DB.Update(func(tx *store.Tx) error {
 		row, err := records.Backups.Get(tx, key)
@@ -31,7 +33,7 @@ func (b *Book) change(key string, change func(*records.Backup) error) error {
 		if err := change(&next); err != nil {
 			return err
 		}
-		if next.Changed = time.Now(); !next.Changed.After(row.Value.Changed) { // the other node's clock is ahead
+		if next.Changed = time.Now(); !next.Changed.After(row.Value.Changed) { // the peer's clock is ahead
 			next.Changed = row.Value.Changed.Add(1)
 		}
 		_, err = records.Backups.Put(tx, key, next)
@@ -57,12 +59,12 @@ func (b *Book) list(prefix string, each func(records.Backup)) error {
 	})
 }
 
-// mark puts a row without content; see records.BackupMarks.
+// mark stores a row without content; see records.BackupMarks.
 func (b *Book) mark(key string) error {
 	return b.change(key, func(*records.Backup) error { return nil })
 }
 
-// marks returns the keys that begin with a prefix.
+// marks returns the set of keys that start with prefix.
 func (b *Book) marks(prefix string) (map[string]bool, error) {
 	keys := map[string]bool{}
 	return keys, b.DB.View(func(tx *store.Tx) error {
@@ -76,14 +78,15 @@ func (b *Book) marks(prefix string) (map[string]bool, error) {
 	})
 }
 
-// places gives all places by name.
+// targets returns all backup targets, sorted by name.
 func (b *Book) places() (list []records.BackupPlace, err error) {
 	err = b.list(records.BackupPlaceKey(""), func(r records.Backup) { list = append(list, *r.Place) })
 	slices.SortFunc(list, func(x, y records.BackupPlace) int { return cmp.Compare(x.Name, y.Name) })
 	return list, err
 }
 
-// place finds one. With an empty name it is the only one.
+// target returns the named backup target. An empty name selects the only target, and fails if there
+// are several.
 func (b *Book) place(name string) (records.BackupPlace, error) {
 	all, err := b.places()
 	if err != nil {
@@ -104,7 +107,8 @@ func (b *Book) place(name string) (records.BackupPlace, error) {
 	return records.BackupPlace{}, api.Errorf(api.NotFound, "no place is named %q", name).WithHint("`vmctl backup place ls` lists them.")
 }
 
-// guests gives how far the backups of guests are, in all places.
+// guestStatuses returns a guest's backup status in each target, including its last restore test. An
+// empty vm selects all guests.
 func (b *Book) guests(vm string) (list []records.BackupGuest, err error) {
 	rows, trials := "guest/", "trial/"
 	if vm != "" {
@@ -124,13 +128,13 @@ func (b *Book) guests(vm string) (list []records.BackupGuest, err error) {
 	return list, err
 }
 
-// tried keeps how the last trial of a guest's backups in a place has ended.
+// recordTest stores the result of the latest restore test for a guest and target.
 func (b *Book) tried(trial records.BackupTrial) error {
 	return b.change(records.BackupTrialKey(trial.VM, trial.Place), func(r *records.Backup) error { r.Trial = &trial; return nil })
 }
 
-// checked keeps which of the checked backups in a place are damaged. What is known of other backups stays:
-// they may be on another disk that takes turns there.
+// recordCheck stores which of the checked backups are damaged. Damage recorded for other backups is
+// retained, because they may be on another of the disks that rotate through the target.
 func (b *Book) checked(place string, checked []there, ids []string) error {
 	if err := b.list(records.BackupDamageKey(place), func(r records.Backup) {
 		for _, id := range r.Damage.IDs {
@@ -141,11 +145,11 @@ func (b *Book) checked(place string, checked []there, ids []string) error {
 	}); err != nil {
 		return err
 	}
-	const most = 1000 // the oldest are those of backups that were removed long ago
+	const most = 1000 // the oldest IDs belong to backups deleted long ago
 	return b.damaged(place, ids[:min(len(ids), most)])
 }
 
-// damaged keeps which backups in a place are damaged.
+// setDamaged replaces the list of damaged backups in a target.
 func (b *Book) damaged(place string, ids []string) error {
 	if len(ids) == 0 {
 		return b.forget(records.BackupDamageKey(place))
@@ -156,18 +160,18 @@ func (b *Book) damaged(place string, ids []string) error {
 	})
 }
 
-// guest gives how far the backups of a guest in a place are.
+// guestStatus returns a guest's backup status in one target.
 func (b *Book) guest(vm, place string) (r records.BackupGuest, err error) {
 	r = records.BackupGuest{VM: vm, Place: place}
 	err = b.list(records.BackupGuestKey(vm, place), func(row records.Backup) {
-		if row.Guest.Place == place { // and not one whose name begins so
+		if row.Guest.Place == place { // the prefix also matches longer names
 			r = *row.Guest
 		}
 	})
 	return r, err
 }
 
-// note changes what is known of a guest's backups in a place.
+// updateStatus applies change to a guest's backup status in a target.
 func (b *Book) note(vm, place string, change func(*records.BackupGuest)) error {
 	return b.change(records.BackupGuestKey(vm, place), func(r *records.Backup) error {
 		next := records.BackupGuest{VM: vm, Place: place}
@@ -180,18 +184,18 @@ func (b *Book) note(vm, place string, change func(*records.BackupGuest)) error {
 	})
 }
 
-// forget removes a row, and has the other node do so.
+// remove replaces a row with a tombstone, so that the peer removes the row too.
 func (b *Book) forget(key string) error {
 	return b.change(key, func(r *records.Backup) error { *r = records.Backup{Removed: true}; return nil })
 }
 
-// plans gives when guests are backed up to a place by themselves.
+// plans returns the backup plans of a target.
 func (b *Book) plans(place string) (list []records.BackupPlan, err error) {
 	err = b.list(records.BackupPlanKey(place, ""), func(r records.Backup) { list = append(list, *r.Plan) })
 	return list, err
 }
 
-// planOf is the plan for a guest among those of a place; nil: there is none.
+// matchPlan returns the guest's own plan, or else the target's plan for all guests, or else nil.
 func planOf(plans []records.BackupPlan, vm string) *records.BackupPlan {
 	var all *records.BackupPlan
 	for i := range plans {

@@ -6,7 +6,7 @@ import (
 	"vmctl/node/records"
 )
 
-// bucketWarnings says what will keep a bucket from working later, or on the other node.
+// bucketWarnings returns warnings about S3 settings that will fail later or on the peer.
 func (b *Backups) bucketWarnings(p records.BackupPlace) (warnings []string) {
 	if p.SessionToken != "" {
 		warnings = append(warnings, fmt.Sprintf("backups to place %s fail when its session token expires: add the place again with a new token before then", p.Name))

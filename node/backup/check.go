@@ -13,8 +13,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// CheckPlace implements api.BackupKeeper. What is damaged is taken from this host's snapshots,
-// if they have it.
+// CheckPlace implements api.BackupKeeper. It repairs damaged data from this node's snapshots where
+// they contain a good copy.
 func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheckOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
 	place, err := b.Book.place(name)
 	if err != nil {
@@ -73,14 +73,15 @@ func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheck
 	return work, nil
 }
 
-// checkComplete adds the records and packs that a place lacks to the result of its check.
+// checkComplete adds the target's missing records and packs to the check result.
 func (b *Backups) checkComplete(ctx context.Context, place records.BackupPlace, list []there, check *api.BackupCheck) error {
 	f, err := b.audit(ctx, place, len(check.Broken) > 0, !check.ReadOnly)
 	if err != nil {
 		return err
 	}
-	// Most repositories that an older vmctl has pruned have a residue. This cluster knows whether it has removed
-	// any of its own backups, but not what others have done.
+	// Most repositories pruned by an older vmctl contain residual unreferenced data. This cluster
+	// knows which of its own backups it deleted, but not what other clusters deleted, so in a
+	// shared target the residue is only a warning.
 	if f.Residue && len(f.Missing)+len(f.Incomplete) == 0 && len(own(list)) < len(list) {
 		check.Warnings = append(check.Warnings, losses(f)[0]+". The place is not pruned meanwhile. "+acceptHint(place.Name))
 		return nil

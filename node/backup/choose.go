@@ -10,13 +10,15 @@ import (
 	"vmctl/node/api"
 )
 
-// choose finds a backup of a guest: the one whose ID begins as asked, or the newest of the preferred origin.
+// selectBackup returns the guest's backup that matches the requested ID prefix, or else the newest
+// backup from the preferred origin.
 func (b *Backups) choose(ctx context.Context, name string, o api.BackupRestoreOptions) (there, error) {
 	found, _, err := b.chooseAndWarn(ctx, name, o)
 	return found, err
 }
 
-// chooseAndWarn is choose, and also returns why the user may have expected another backup.
+// selectWithWarnings is like selectBackup, but also returns warnings when the user may have
+// expected a different backup.
 func (b *Backups) chooseAndWarn(ctx context.Context, name string, o api.BackupRestoreOptions) (newest there, warnings []string, err error) {
 	list, away, err := b.all(ctx, o.Place)
 	if err != nil {
@@ -30,7 +32,7 @@ func (b *Backups) chooseAndWarn(ctx context.Context, name string, o api.BackupRe
 			return newest, nil, err
 		}
 	}
-	list = b.of(list, name) // after the ID, which may be that of a former guest of this name
+	list = b.of(list, name) // after the ID filter: the ID may belong to a former guest of this name
 	if len(list) == 0 {
 		return newest, nil, b.noBackup(ctx, name, o, away)
 	}
@@ -76,7 +78,7 @@ func (b *Backups) chooseAndWarn(ctx context.Context, name string, o api.BackupRe
 	return newest, warnings, b.isNewest(newest, away)
 }
 
-// noBackup is the error for a guest of which no backup was found.
+// noBackupError returns the error that explains why no backup of the guest was found.
 func (b *Backups) noBackup(ctx context.Context, name string, o api.BackupRestoreOptions, away map[string]error) error {
 	for _, err := range away {
 		return explain("look for backups of "+name, err)
@@ -90,7 +92,7 @@ func (b *Backups) noBackup(ctx context.Context, name string, o api.BackupRestore
 	return api.Errorf(api.NotFound, "there is no backup of %s", name).WithHint("`vmctl backup ls` lists all backups. If it is in a place that this node does not know, add that: `vmctl backup place add`.")
 }
 
-// noneMissingAfter refuses a backup if the record of a newer one from the same origin is missing.
+// checkNoNewerMissing fails if the record of a newer backup from the same origin is missing.
 func (b *Backups) noneMissingAfter(ctx context.Context, found there, from string, away map[string]error) error {
 	l, place := b.findMissing(ctx, from, away, func(l listed) bool {
 		return l.Guest == found.VM && l.Time.After(found.Time) && (l.originID == found.origin.ID || l.originID == found.provenance.Origin.ID)
@@ -102,8 +104,9 @@ func (b *Backups) noneMissingAfter(ctx context.Context, found there, from string
 		WithHint("If the place is a copy, let the copy finish. The newest that can be had is of %s: --id %s takes that.", found.Time.Local().Format(time.DateTime), found.ID[:min(8, len(found.ID))])
 }
 
-// findMissing returns a missing backup that matches, and its place; the place is empty if there is none.
-// A catalog that cannot be read must not prevent a restore.
+// findMissing returns a missing backup that satisfies match, and the name of its target. The name
+// is empty if there is no such backup. Errors are ignored, because an unreadable catalog must not
+// prevent a restore.
 func (b *Backups) findMissing(ctx context.Context, from string, away map[string]error, match func(listed) bool) (listed, string) {
 	places, _ := b.Book.places()
 	for _, p := range places {
@@ -120,8 +123,8 @@ func (b *Backups) findMissing(ctx context.Context, from string, away map[string]
 	return listed{}, ""
 }
 
-// last is the newest of a guest's backups, the oldest of which comes first. One that the guest went
-// on from is older than what came of it, whatever the clocks said then.
+// newestBackup returns the newest of a guest's backups, which must be sorted oldest first. Ancestry
+// overrides timestamps: a backup is older than its descendants even if a clock was wrong.
 func last(list []there) there {
 	newest := list[len(list)-1]
 	for range list {
@@ -139,8 +142,8 @@ func last(list []there) there {
 	return newest
 }
 
-// isNewest refuses a backup if a newer one is known to be in a place that cannot be read now: who asks
-// for the newest must not get an older one unawares.
+// checkNoNewerUnreachable fails if a newer backup is known to be in an unreachable target. A user
+// who asks for the newest backup must not silently get an older one.
 func (b *Backups) isNewest(found there, away map[string]error) error {
 	rows, err := b.Book.guests(found.VM)
 	if err != nil {

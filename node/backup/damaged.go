@@ -12,7 +12,7 @@ import (
 	"vmctl/snapshot"
 )
 
-// readable gives the backups in a place, and the keys of the records there that cannot be read.
+// listReadable returns the readable backups in a target, and the keys of its unreadable records.
 func readable(ctx context.Context, b *Backups, p records.BackupPlace) (list []there, damaged []string, err error) {
 	list, err = b.in(ctx, p)
 	if damaged = snapshot.Unreadable(err); len(damaged) > 0 {
@@ -21,10 +21,12 @@ func readable(ctx context.Context, b *Backups, p records.BackupPlace) (list []th
 	return list, damaged, err
 }
 
-// removal is the command that removes such a record. Any word does for its guest, which is not known.
+// removeDamagedCommand returns the command that removes an unreadable record. The record's guest is
+// unknown, so "damaged" is only a placeholder for the guest argument.
 func removal(key string) string { return "`vmctl backup rm damaged " + key + "`" }
 
-// damagedIn is the place that has such a record, by what places say that cannot be read whole; empty: none.
+// targetOfDamaged returns the name of the target whose listing error reports key as unreadable, or
+// "".
 func damagedIn(away map[string]error, key, from string) string {
 	for place, why := range away {
 		if (from == "" || from == place) && slices.Contains(snapshot.Unreadable(why), key) {
@@ -34,7 +36,8 @@ func damagedIn(away map[string]error, key, from string) string {
 	return ""
 }
 
-// removeDamaged removes a record that cannot be read. others are the backups that can.
+// removeDamagedBackup removes an unreadable record from a target. others are the readable backups.
+// The wording of the event is fixed, because unlistedRemoval matches it.
 func removeDamaged(ctx context.Context, b *Backups, place, key string, others []there) error {
 	for _, g := range b.Commands.Guests.List() {
 		if from := g.Now().Record.Filling; from != nil && !from.Whole && from.Key == key {
@@ -51,7 +54,7 @@ func removeDamaged(ctx context.Context, b *Backups, place, key string, others []
 	b.unused.Store(place, true)
 	b.Commands.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the damaged record %s is removed from place %s by its user", key, place))
 	rows, err := b.Book.guests("")
-	for _, r := range rows { // it may have been the newest of any guest
+	for _, r := range rows { // the record may have been any guest's newest backup
 		left := slices.DeleteFunc(slices.Clone(others), func(t there) bool { return t.VM != r.VM || t.place.Name != place })
 		if r.Place == place && r.LastID != "" && !slices.ContainsFunc(left, func(t there) bool { return t.ID == r.LastID }) {
 			var gone there

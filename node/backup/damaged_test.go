@@ -8,7 +8,8 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// TestDamagedRecord stops neither checks, backups nor retention, and can be removed.
+// TestDamagedRecord checks that an unreadable record blocks neither checks, backups nor retention,
+// and can be removed.
 func TestDamagedRecord(t *testing.T) {
 	b := newBench(t)
 	dir := b.directory("nas")

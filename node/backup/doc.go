@@ -1,38 +1,39 @@
-// Package backup does what users ask for of backups: it has guests kept in other places,
-// and brings them back.
+// Package backup runs the snapshot, backup, restore, export and import jobs of a node. The data
+// formats belong to packages snapshot and repository; this package decides what is captured, where
+// it is copied and when it is deleted.
 //
-// A backup is a snapshot of this host that was copied to a place; package snapshot and its
-// repository know how.
+// # Snapshots
 //
-// Invariants:
-//   - a place is never waited for while a guest is taken: one that is slow, full or away
-//     delays the copy, and nothing else;
-//   - a snapshot that is to be copied is on record before the copy begins, and until it is
-//     complete;
-//   - nothing is removed by retention or freed in a place that lacks records or packs;
-//   - retention removes another cluster's backups only if its user names their origin;
-//   - what opens a place is told to the other node, and to nobody else.
-//
-// # Snapshots (files snapshots*.go)
-//
-// This part does what users ask for of snapshots: it has guests taken, restored and
-// cloned, and knows what is kept on this node.
-//
-// What a snapshot is made of is package snapshot's business; how a guest goes back to one
-// is its own, in node/guest.
+// [Snapshots] takes, restores and clones snapshots, and lists those of both nodes. Package guest
+// performs the final switch of a guest to a restored snapshot.
 //
 // Invariants:
-//   - a guest runs on until all that it goes back to is here;
-//   - snapshots leave room on the disk for the guests.
+//   - A guest keeps running until all data that a restore needs is on this node.
+//   - Snapshots leave a reserve of free disk space for the guests.
 //
-// # Exports (files exports*.go)
+// # Backups
 //
-// This part has guests leave for another site in one file, and come in from one.
-//
-// What a file is made of is snapshot/archive's business; what a guest becomes on this node
-// that of package snapshots.
+// A backup is a snapshot that was copied to a backup target: a repository in a directory or an S3
+// bucket. The CLI, the API and the stored records call a target a "place". [Backups] creates,
+// prunes, tests and restores backups. Two catalogs exist: [Catalog] is the cluster's replicated
+// record of targets, plans and backup status, while the repository catalog is stored in each target
+// and lists the backups that the target should contain.
 //
 // Invariants:
-//   - a guest that is exported runs on, and a file that has its name is complete;
-//   - nothing here is changed by an import that fails.
+//   - Capturing a guest never waits for a target. A slow, full or unreachable target delays only
+//     the copy.
+//   - A pending copy is recorded before it starts, and stays recorded until it is complete.
+//   - Retention deletes nothing, and no space is freed, in a target with missing records or packs.
+//   - Retention deletes another cluster's backups only if the user names their origin.
+//   - The keys and credentials of a target are sent to the peer and to nobody else.
+//
+// # Export and import
+//
+// [Exports] writes a guest to a single file for use at another site, and creates guests from such
+// files, from other hypervisors' formats (V2V) and from running machines (P2V). Packages repository
+// and convert implement the file formats.
+//
+// Invariants:
+//   - An exported guest keeps running, and an export file has its final name only when complete.
+//   - A failed import changes nothing on this node.
 package backup

@@ -9,7 +9,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// noteChanges lists the devices that the guest finds elsewhere or as another model.
+// noteChanges adds a note for each device whose address or model differs from the source guest's.
 func (c *coming) noteChanges() {
 	spec := c.spec()
 	position := map[string]int{}
@@ -41,7 +41,7 @@ func (c *coming) noteChanges() {
 	}
 }
 
-// hasMerged reports whether a bus has disks that were on another one.
+// hasMerged reports whether bus has disks that were on a different bus in the source guest.
 func (c *coming) hasMerged(spec vm.Spec, bus string) bool {
 	for i, d := range spec.Disks {
 		if d.Bus == bus && c.guest.Disks[i].Bus != bus {
@@ -51,7 +51,7 @@ func (c *coming) hasMerged(spec vm.Spec, bus string) bool {
 	return false
 }
 
-// linuxName returns the device of the disk at a position on a bus, counted from 1.
+// linuxName returns the Linux device name of the disk at a 1-based position on a bus.
 func linuxName(bus string, position int) (letters string) {
 	for ; position > 0; position = (position - 1) / 26 {
 		letters = string(rune('a'+(position-1)%26)) + letters
@@ -62,7 +62,7 @@ func linuxName(bus string, position int) (letters string) {
 	return "/dev/sd" + letters
 }
 
-// looksLikeImage reports whether a raw disk begins with the magic of qcow2.
+// hasQcow2Magic reports whether a raw disk starts with the qcow2 magic number.
 func looksLikeImage(source disk.Source) bool {
 	magic := make([]byte, 4)
 	err := source.Read(func(r *io.SectionReader) error {

@@ -20,13 +20,14 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Exports writes guests to files, and reads them.
+// Exports exports guests to files and imports guests. It implements api.Exporter.
 type Exports struct {
 	Commands  service.Beside
 	Snapshots *Snapshots
 }
 
-// exportsKept is how long the snapshot of an export stays if the agent dies meanwhile.
+// exportSnapshotTTL is the expiry of an export's temporary snapshot, in case the agent dies before
+// removing it.
 const exportsKept = 24 * time.Hour
 
 // ExportGuest implements api.Exporter.
@@ -91,8 +92,8 @@ func (e *Exports) export(ctx context.Context, name string, file *repository.File
 	return work, err
 }
 
-// instant is a snapshot that is to be exported: the one that was asked for, or a new one, which
-// drop removes.
+// snapshotForExport returns the snapshot that the options name, or takes a temporary snapshot.
+// cleanup removes the temporary snapshot.
 func (e *Exports) instant(ctx context.Context, name string, o api.ExportOptions, tell func(api.SnapshotWork)) (from *snapshot.Shelf, one snapshot.Snapshot, drop func() error, err error) {
 	var of api.Snapshot
 	drop = func() error { return nil }
@@ -117,7 +118,7 @@ func (e *Exports) instant(ctx context.Context, name string, o api.ExportOptions,
 	return from, one, drop, err
 }
 
-// local finds a snapshot of this node.
+// findLocal returns the snapshot with the given ID on this node, and the store that holds it.
 func (e *Exports) local(ctx context.Context, id string) (*snapshot.Shelf, snapshot.Snapshot, error) {
 	shelf, err := e.Snapshots.Local.Shelf(ctx)
 	if err != nil {
@@ -142,7 +143,7 @@ func introduction(name, uuid string) string {
 		"`vmctl import FILE` makes it again on any host that has vmctl. Its UUID is %s.\n", name, uuid)
 }
 
-// exportsExplain says what a failure means for who has asked.
+// fileError converts an error about an export file into an API error with a hint.
 func exportsExplain(what, path string, err error) error {
 	what = fmt.Sprintf("%s: %s", what, path)
 	switch {

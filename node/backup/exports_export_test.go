@@ -12,7 +12,7 @@ import (
 	"vmctl/vm"
 )
 
-// TestDirectoryIsNoFile: who names the directory of a disk must not be told to remove it.
+// TestExportToDirectory checks that a user who names a directory is not advised to remove it.
 func TestDirectoryIsNoFile(t *testing.T) {
 	dir := t.TempDir()
 	_, err := repository.Create(dir, "")
@@ -21,7 +21,7 @@ func TestDirectoryIsNoFile(t *testing.T) {
 	}
 }
 
-// TestWhyNoFileWasMade: room is of no use where a file may not be so large.
+// TestExportFileTooLarge checks that a file size limit is not reported as a lack of free space.
 func TestWhyNoFileWasMade(t *testing.T) {
 	for errno, want := range map[unix.Errno]string{unix.EFBIG: "no file that large", unix.ENOSPC: "has no room"} {
 		if err := exportsExplain("export web", "/mnt/usb/web", fmt.Errorf("%w for it: %w", repository.ErrFull, errno)); !strings.Contains(err.Error(), want) {
@@ -30,7 +30,8 @@ func TestWhyNoFileWasMade(t *testing.T) {
 	}
 }
 
-// TestLeftBehind: who takes a guest to another hypervisor hears what it lacks there.
+// TestPortabilityWarnings checks that an export warns about settings that another hypervisor will
+// not get.
 func TestLeftBehind(t *testing.T) {
 	yes := true
 	for want, spec := range map[string]vm.Spec{"TPM": {TPM: &yes}, "UEFI": {Firmware: "uefi"}, "--kernel": {Kernel: "vmlinuz"}} {

@@ -24,23 +24,23 @@ import (
 	"vmctl/vm/network"
 )
 
-// coming is a guest from elsewhere on its way in.
+// importJob is the state of one import from another hypervisor or from a running machine.
 type coming struct {
 	*Exports
 	options api.ImportOptions
 	tell    func(api.ExportWork)
 
 	set    *convert.Set
-	backup map[string]int64 // sizes of the disks in one of Proxmox VE, in place of a set
+	backup map[string]int64 // disk sizes of a Proxmox VE backup or P2V source; replaces set
 	guest  convert.Guest
-	spool  string // where disks are unpacked; empty: none has to be
-	data   int64  // bytes that its disks will take, about
+	spool  string // directory for unpacked disks; empty if none is needed
+	data   int64  // estimated space that the disks will use
 	sizes  []int64
 	noted  map[string]bool
 	work   api.ExportWork
 }
 
-// importForeign makes a guest of what another hypervisor had.
+// importForeign creates a guest from the files of another hypervisor.
 func (e *Exports) importForeign(ctx context.Context, o api.ImportOptions, tell func(api.ExportWork)) (api.ExportWork, error) {
 	c := &coming{Exports: e, options: o, tell: tell}
 	if err := c.look(ctx); err != nil {
@@ -52,7 +52,7 @@ func (e *Exports) importForeign(ctx context.Context, o api.ImportOptions, tell f
 	c.work.Phase = api.ExportReading
 	tell(c.work)
 	if c.backup == nil && c.set.Packed(c.names()) {
-		defer func() { _ = os.RemoveAll(c.spool) }() // what is left of it, the next agent removes
+		defer func() { _ = os.RemoveAll(c.spool) }() // the next agent removes any leftovers
 		if err := c.unpack(ctx); err != nil {
 			return c.work, c.refused(ctx, err)
 		}
@@ -67,7 +67,7 @@ func (e *Exports) importForeign(ctx context.Context, o api.ImportOptions, tell f
 	return c.make(ctx, fill)
 }
 
-// make makes the guest. fill writes its disks.
+// createGuest creates the guest and starts it if requested. fill writes the contents of its disks.
 func (c *coming) make(ctx context.Context, fill func(context.Context, vm.Layout) error) (api.ExportWork, error) {
 	e, o := c.Exports, c.options
 	v, err := e.Commands.CreateNew(ctx, c.spec(), o.Force, fill)
@@ -85,7 +85,7 @@ func (c *coming) make(ctx context.Context, fill func(context.Context, vm.Layout)
 	return c.work, nil
 }
 
-// look finds out all that can be said before something is copied.
+// inspect reads the source's description and plans the import without copying any data.
 func (c *coming) look(ctx context.Context) (err error) {
 	if strings.Contains(strings.ToLower(filepath.Base(c.options.Path)), ".vma") {
 		if err := c.openBackup(ctx); err != nil {
@@ -116,7 +116,7 @@ func (c *coming) look(ctx context.Context) (err error) {
 	return c.list(ctx)
 }
 
-// list says what becomes of the guest here.
+// plan works out the guest's name, NICs and disks on this node, and validates the result.
 func (c *coming) list(ctx context.Context) error {
 	c.work.Path = c.options.Path
 	c.work.VM = cmp.Or(c.options.Name, convert.PlainName(c.guest.Name), convert.PlainName(plainBase(c.options.Path)), "imported")
@@ -136,7 +136,7 @@ func (c *coming) list(ctx context.Context) error {
 	return c.fits()
 }
 
-// fits says what no guest here can have.
+// validateSpec fails if the guest's spec is invalid on this host.
 func (c *coming) fits() error {
 	host := c.Commands.Host
 	err := c.spec().Defaults(host).Validate(host)
@@ -146,7 +146,8 @@ func (c *coming) fits() error {
 	return err
 }
 
-// plainBase is a file's name without what says that it is one.
+// baseWithoutExtensions returns the base name of path without extensions such as ".ova" or
+// ".vma.zst".
 func plainBase(path string) string {
 	name := filepath.Base(path)
 	for filepath.Ext(name) != "" && len(filepath.Ext(name)) <= 6 {
@@ -159,13 +160,13 @@ func (c *coming) note(format string, args ...any) {
 	if c.noted == nil {
 		c.noted = map[string]bool{}
 	}
-	if text := fmt.Sprintf(format, args...); !c.noted[text] { // disks are looked at again once they are unpacked
+	if text := fmt.Sprintf(format, args...); !c.noted[text] { // disks are inspected again after unpacking
 		c.noted[text] = true
 		c.work.Foreign.Notes = append(c.work.Foreign.Notes, text)
 	}
 }
 
-// hardware notes what a guest gets here so that it boots the first time.
+// noteHardware adds notes about firmware and disk bus choices that affect the first boot.
 func (c *coming) hardware() {
 	if c.guest.Firmware == convert.UEFI {
 		c.note("its UEFI variables stay behind, and Secure Boot is off: if its boot loader is in none of the usual places, add a boot entry on its screen")
@@ -175,7 +176,7 @@ func (c *coming) hardware() {
 	}
 }
 
-// cards says where the guest's network cards lead.
+// planNICs chooses the MAC address, network and VLAN of each NIC.
 func (c *coming) cards() {
 	used := map[string]string{}
 	for _, g := range c.Commands.Guests.List() {
@@ -209,7 +210,7 @@ func (c *coming) cards() {
 	}
 }
 
-// isBridge says whether this host has a bridge of that name.
+// isBridge reports whether this host has a bridge with the given name.
 func isBridge(name string) bool {
 	if name == "" || name != filepath.Base(name) {
 		return false
@@ -218,7 +219,7 @@ func isBridge(name string) bool {
 	return err == nil && info.IsDir()
 }
 
-// names are those of the disks' files.
+// diskFiles returns the names of all files that make up the guest's disks.
 func (c *coming) names() (list []string) {
 	for _, d := range c.guest.Disks {
 		list = append(list, d.Files()...)
@@ -226,7 +227,8 @@ func (c *coming) names() (list []string) {
 	return list
 }
 
-// disks looks at each. Of one that is packed there is only what its description says.
+// inspectDisks determines the format and size of each disk. For a disk that is not unpacked yet,
+// only the values from the description are available.
 func (c *coming) disks(ctx context.Context) error {
 	c.work.Foreign.Disks, c.sizes, c.data = []api.ForeignDisk{}, nil, 0
 	c.work.TotalBytes = 0
@@ -276,7 +278,7 @@ func (c *coming) disks(ctx context.Context) error {
 	return nil
 }
 
-// noteFiles names the files of this host that a disk is read from, besides the first.
+// noteFiles adds a note for each additional host file that a disk is read from.
 func (c *coming) noteFiles(name string, source disk.Source) {
 	for _, path := range source.Files()[1:] {
 		if path != c.options.Path && filepath.Dir(path) != c.spool {
@@ -285,7 +287,7 @@ func (c *coming) noteFiles(name string, source disk.Source) {
 	}
 }
 
-// room refuses what this host has no space for.
+// checkSpace fails if the disks would use up this node's free space reserve, unless forced.
 func (c *coming) room() error {
 	free, total, err := disk.Space(c.Commands.StateDir)
 	if err != nil || c.options.Force || free-c.data >= snapshot.Spare(total) {
@@ -295,11 +297,11 @@ func (c *coming) room() error {
 		WithHint("Free some space, or give --force to try it all the same.")
 }
 
-// spec is the guest as it is here.
+// spec returns the spec of the imported guest.
 func (c *coming) spec() vm.Spec {
 	f := c.work.Foreign
 	s := vm.Spec{Name: c.work.VM, CPUs: f.CPUs, Memory: vm.Size(f.Memory), Display: vm.DisplayVNC, Firmware: f.Firmware}
-	if c.guest.Windows() { // a TPM that is new would help nothing that the old one has sealed
+	if c.guest.Windows() { // a new TPM could not unseal the old TPM's secrets
 		s.OS, s.SecureBoot, s.TPM = vm.OSWindows, new(false), new(false)
 	}
 	if id, err := uuid.Parse(c.guest.UUID); err == nil && id != uuid.Nil && c.Commands.Guests.Get(id.String()) == nil {
@@ -329,10 +331,11 @@ func (c *coming) spec() vm.Spec {
 	return s
 }
 
-// spoolName begins the names of directories that the next agent removes.
+// spoolPrefix starts the names of spool directories. It begins with clonePrefix, so the next agent
+// removes any that are left behind.
 const spoolName = "clone-import-"
 
-// unpack makes the disks ready that are packed, and looks at them.
+// unpack extracts archived or compressed disks to the spool directory and inspects them again.
 func (c *coming) unpack(ctx context.Context) (err error) {
 	if c.spool, err = os.MkdirTemp(c.Commands.StateDir, spoolName); err != nil {
 		return err
@@ -351,8 +354,7 @@ func (c *coming) unpack(ctx context.Context) (err error) {
 	return err
 }
 
-// fill copies the disks to those of the new guest, and compares them with their checksums
-// meanwhile.
+// fill copies the source disks to the new guest's disks, and verifies their checksums in parallel.
 func (c *coming) fill(ctx context.Context, l vm.Layout) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -392,7 +394,7 @@ func (c *coming) copyDisks(ctx context.Context, l vm.Layout) error {
 	return nil
 }
 
-// refused says what a failure means for who has asked.
+// apiError converts an import error into an API error with a hint.
 func (c *coming) refused(ctx context.Context, err error) error {
 	var said *api.Error
 	what := "import " + c.options.Path
@@ -413,7 +415,7 @@ func (c *coming) refused(ctx context.Context, err error) error {
 	return api.Errorf(api.Usage, "%s: %v", what, err)
 }
 
-// pace tells how far something is, and when it will be done.
+// progressMeter sends rate-limited progress reports with an estimate of the remaining time.
 type pace struct {
 	tell  func(api.ExportWork)
 	work  api.ExportWork
@@ -426,7 +428,7 @@ func newPace(tell func(api.ExportWork), work api.ExportWork, phase string) *pace
 	return &pace{tell: tell, work: work, began: time.Now()}
 }
 
-// exportsTellEvery is the time between two words.
+// meterInterval is the minimum time between two reports of a progressMeter.
 const exportsTellEvery = 200 * time.Millisecond
 
 func (p *pace) bytes(done int64) {

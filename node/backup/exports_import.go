@@ -53,7 +53,7 @@ func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, tell fun
 		return work, err
 	}
 	var copied snapshot.Snapshot
-	if _, _, err := e.local(ctx, one.ID); err != nil { // else it is the user's, or was brought here before
+	if _, _, err := e.local(ctx, one.ID); err != nil { // otherwise the user's own snapshot or an earlier import is reused
 		if copied, err = from.Copy(ctx, one, to, func(read int64) {
 			now := work
 			now.DoneBytes, now.Progress = read, float64(read)/float64(max(one.Bytes, 1))
@@ -80,8 +80,9 @@ func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, tell fun
 	return work, err
 }
 
-// dropImported removes the snapshot that an import has read. A file that was exported from a
-// user's snapshot has that snapshot's ID, so only a copy that this import has made may go.
+// removeImportedSnapshot removes the snapshot that an import has read. A file exported from a
+// user's snapshot carries that snapshot's ID, so in that case only the copy that this import
+// created is removed.
 func (e *Exports) dropImported(ctx context.Context, one snapshot.Snapshot, copied string) error {
 	switch {
 	case one.Passing:
@@ -92,7 +93,8 @@ func (e *Exports) dropImported(ctx context.Context, one snapshot.Snapshot, copie
 	return nil
 }
 
-// guestIn is what a file has: the newest, if an export was broken off and gone on with.
+// openArchive returns the snapshot in an export file. A file whose export was interrupted and
+// resumed may hold several; the newest is returned.
 func guestIn(ctx context.Context, file *repository.File) (*snapshot.Shelf, snapshot.Snapshot, error) {
 	opened, err := repository.Open(ctx, file, repository.Options{Alone: true})
 	if errors.Is(err, repository.ErrNotFound) || errors.Is(err, repository.ErrAway) {
@@ -112,7 +114,7 @@ func guestIn(ctx context.Context, file *repository.File) (*snapshot.Shelf, snaps
 	return shelf, list[len(list)-1], nil
 }
 
-// free says whether the guest can be made here under a name.
+// checkImportName fails if the imported guest's name or UUID conflicts with an existing guest.
 func (e *Exports) free(name string, one snapshot.Snapshot, o api.ImportOptions) error {
 	if o.Name != "" {
 		return e.Snapshots.Nameable(o.Name)

@@ -18,7 +18,7 @@ import (
 	"vmctl/vm/convert"
 )
 
-// remote is a running machine over ssh.
+// p2vSource is an SSH connection to a running machine that is being imported.
 type remote struct {
 	*convert.Client
 	end func() error
@@ -30,7 +30,7 @@ var (
 	pathForm = regexp.MustCompile(`^/[A-Za-z0-9/._-]+$`)
 )
 
-// sshTo is the command line to a machine, but for what it does there.
+// sshArgs returns the ssh arguments for an ssh:// URL, without the remote command.
 func sshTo(target string) ([]string, error) {
 	u, err := url.Parse(target)
 	if err != nil || u.Scheme != "ssh" || u.Path != "" || u.RawQuery != "" || !hostForm.MatchString(u.Hostname()) {
@@ -49,11 +49,12 @@ func sshTo(target string) ([]string, error) {
 	return append(args, "--", u.Hostname()), nil
 }
 
-// bring writes this program to the machine, and says where.
+// uploadScript saves its standard input, the vmctl binary, to a temporary file on the remote
+// machine and prints the file's path.
 const bring = `[ "$(uname -sm)" = "Linux x86_64" ] || { echo "it is no Linux on x86-64, but $(uname -sm)" >&2; exit 9; }
 umask 077; f=$(mktemp) && cat >"$f" && chmod 700 "$f" && echo "$f"`
 
-// reach logs in to a machine, and has this program answer there.
+// connectSource uploads this binary to the remote machine over SSH and starts `vmctl sender` there.
 func reach(ctx context.Context, target string) (r remote, err error) {
 	args, err := sshTo(target)
 	if err != nil {
@@ -81,7 +82,7 @@ func reach(ctx context.Context, target string) (r remote, err error) {
 	path := strings.TrimSpace(place.String())
 	if !pathForm.MatchString(path) {
 		if last := path[strings.LastIndex(path, "\n")+1:]; pathForm.MatchString(last) && strings.Contains(last, "/tmp.") {
-			_ = exec.CommandContext(ctx, "ssh", append(slices.Clone(args), "rm -f "+last)...).Run() // the refusal matters more
+			_ = exec.CommandContext(ctx, "ssh", append(slices.Clone(args), "rm -f "+last)...).Run() // best effort; the error below matters more
 		}
 		return r, refused(errors.New("it answers with something else than was asked for: does its shell greet?"), "")
 	}
@@ -100,7 +101,7 @@ func reach(ctx context.Context, target string) (r remote, err error) {
 		return r, err
 	}
 	return remote{convert.NewClient(out, in), func() error {
-		_ = in.Close() // it ends by that
+		_ = in.Close() // EOF stops the sender
 		if err := serving.Wait(); err != nil && ctx.Err() == nil {
 			return refused(err, said.String())
 		}
@@ -115,8 +116,8 @@ func firstOf(one, other string) string {
 	return other
 }
 
-// importMachine copies a running machine: its disks, and then what has changed, while its file
-// systems stand still.
+// importMachine imports a running machine (P2V). It copies the disks while the machine runs, then
+// copies the remaining changes with the machine's file systems frozen.
 func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, tell func(api.ExportWork)) (work api.ExportWork, err error) {
 	if o.Start {
 		return work, api.Errorf(api.Usage, "import %s: the machine runs: switch it off before the guest is started", o.Path)
@@ -158,13 +159,13 @@ func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, tell f
 	if c.work.Phase = api.MigrationChecked; o.DryRun {
 		return c.work, nil
 	}
-	c.data = 0 // what its disks really have shows while they are copied
+	c.data = 0 // the space in use is known only during the copy
 	c.work.Phase = api.ExportReading
 	tell(c.work)
 	return c.make(ctx, func(ctx context.Context, l vm.Layout) error { return c.passes(ctx, r, disks, l) })
 }
 
-// chosen are the disks that are copied.
+// selectDisks returns the disks that the options name, or by default the machine's main disks.
 func chosen(m convert.Machine, o api.ImportOptions) (disks []convert.PhysicalDisk, err error) {
 	var all []string
 	for _, d := range m.Disks {
@@ -222,7 +223,7 @@ func (c *coming) passes(ctx context.Context, r remote, disks []convert.PhysicalD
 		}
 		c.work.RemainingSeconds = took.Seconds()
 	}
-	c.work.Phase = api.ExportFrozen // and about how long that lasts
+	c.work.Phase = api.ExportFrozen // RemainingSeconds estimates the freeze time
 	c.tell(c.work)
 	for _, d := range disks {
 		if err := r.Freeze(d.Path); err != nil {

@@ -28,17 +28,17 @@ import (
 	"vmctl/vm/disk"
 )
 
-// leaving is a guest on its way to another hypervisor.
+// exportJob is the state of one export to another hypervisor's format or to a block device.
 type leaving struct {
 	*Exports
 	name string
 	from *snapshot.Shelf
 	one  snapshot.Snapshot
 	said *pace
-	read atomic.Int64 // bytes of data that were read for VMDKs
+	read atomic.Int64 // data bytes read so far for VMDK output
 }
 
-// exportForeign writes a guest, or one of its disks, as other hypervisors have them.
+// exportForeign writes a guest as an OVA, or one of its disks as an image for another hypervisor.
 func (e *Exports) exportForeign(ctx context.Context, g *guest.Guest, o api.ExportOptions, tell func(api.ExportWork)) (work api.ExportWork, err error) {
 	what := fmt.Sprintf("export %s", g.Name())
 	if _, err := os.Lstat(o.Path); err == nil {
@@ -93,10 +93,10 @@ func (e *Exports) exportForeign(ctx context.Context, g *guest.Guest, o api.Expor
 	return work, nil
 }
 
-// nameNew gives a file its name, and never that of another one.
+// renameNoReplace durably renames part to path. It fails if path exists.
 func nameNew(part, path string) error {
 	err := unix.Renameat2(unix.AT_FDCWD, part, unix.AT_FDCWD, path, unix.RENAME_NOREPLACE)
-	if errors.Is(err, unix.EINVAL) { // the file system cannot
+	if errors.Is(err, unix.EINVAL) { // the file system lacks RENAME_NOREPLACE
 		if _, there := os.Lstat(path); there == nil {
 			return fs.ErrExist
 		}
@@ -108,7 +108,8 @@ func nameNew(part, path string) error {
 	return disk.SyncDirectory(filepath.Dir(path))
 }
 
-// leave takes the guest as it is now, without its memory.
+// beginExport returns a job for the snapshot that the options name, or for a new snapshot without
+// memory. cleanup removes the new snapshot.
 func (e *Exports) leave(ctx context.Context, g *guest.Guest, o api.ExportOptions, tell func(api.ExportWork)) (l *leaving, work api.ExportWork, drop func() error, err error) {
 	work.Path, o.NoMemory = o.Path, true
 	from, one, drop, err := e.instant(ctx, g.Name(), o, func(s api.SnapshotWork) { work.SnapshotWork = s; tell(work) })
@@ -132,7 +133,8 @@ func (e *Exports) leave(ctx context.Context, g *guest.Guest, o api.ExportOptions
 	return &leaving{Exports: e, name: g.Name(), from: from, one: one, said: newPace(tell, work, api.ExportWriting)}, work, drop, nil
 }
 
-// leftBehind is what a guest may need to boot, and no format of others holds.
+// portabilityWarnings lists settings that the guest may need to boot and that foreign formats
+// cannot hold.
 func leftBehind(s vm.Spec) (warnings []string) {
 	if s.TPM != nil && *s.TPM {
 		warnings = append(warnings, "its TPM stays here: a disk that is locked by it, as by BitLocker, needs its recovery key there")
@@ -154,7 +156,7 @@ func leftBehind(s vm.Spec) (warnings []string) {
 	return warnings
 }
 
-// oneDisk is the disk that was asked for, or the only one.
+// selectDisk returns the name of the requested disk, or of the guest's only disk if name is empty.
 func oneDisk(g *guest.Guest, name string) (string, error) {
 	var names []string
 	disks := slices.DeleteFunc(slices.Clone(g.Spec().Disks), vm.Disk.OnBoard)
@@ -174,16 +176,16 @@ func oneDisk(g *guest.Guest, name string) (string, error) {
 		WithHint("Say which: --disk %s. An OVA takes all of them.", names[0])
 }
 
-// content is a disk of a snapshot that reports its holes.
+// sparseDisk is a snapshot's disk that reports its holes.
 type content struct{ *repository.Stream }
 
-// Data implements vmdk.VmdkDisk and nbd.Sparse.
+// Data implements convert.VmdkDisk and nbd.Sparse.
 func (c content) Data(from int64) (start, end int64, err error) {
 	run, err := c.Stream.Data(from)
 	return run.Start, run.End, err
 }
 
-// counted is content that adds up the bytes that are read from it.
+// countingDisk is a sparseDisk that counts the bytes read from it.
 type counted struct {
 	content
 	read *atomic.Int64
@@ -221,7 +223,7 @@ func (l *leaving) ova(ctx context.Context, file *os.File) error {
 	return convert.Write(file, g, func(i int, to io.Writer) (int64, error) { return l.vmdk(ctx, names[i], to) })
 }
 
-// shown is a disk of a snapshot as qemu-img reads it.
+// nbdDisk is a snapshot's disk as a read-only NBD device for qemu-img.
 type shown struct{ content }
 
 var _ nbd.Sparse = shown{}
@@ -238,13 +240,13 @@ func (shown) WriteAt([]byte, int64) (int, error) { return 0, unix.EPERM }
 func (shown) Discard(int64, int64, bool) error   { return unix.EPERM }
 func (shown) Flush() error                       { return nil }
 
-// convert has qemu-img write a disk in a format of its own.
+// convertDisk writes a disk in the given format with qemu-img, which reads the disk over NBD.
 func (l *leaving) convert(ctx context.Context, name, format, path string) error {
 	stream, err := l.from.OpenDisk(ctx, l.one.Key, name)
 	if err != nil {
 		return err
 	}
-	dir, err := os.MkdirTemp("", "vmctl-export-") // a socket's path is short
+	dir, err := os.MkdirTemp("", "vmctl-export-") // socket paths must be short
 	if err != nil {
 		return err
 	}
@@ -261,11 +263,13 @@ func (l *leaving) convert(ctx context.Context, name, format, path string) error 
 	}()
 	err = (disk.MediaTool{Path: l.Commands.Host.QEMUImg}).Save(ctx, socket, format, path, func(part float64) { l.said.bytes(int64(part * float64(l.said.work.TotalBytes))) })
 	stop()
-	<-served // that it was ended is no failure
+	<-served // an error from the shutdown is not a failure
 	return err
 }
 
-// exportDevice writes a disk of a guest to one of this host, from which a machine can start.
+// exportDevice writes a guest's disk to a block device of this host, so that a physical machine can
+// boot from it. Without o.Replace it only describes the device; o.Replace must repeat the Mark of
+// that description.
 func (e *Exports) exportDevice(ctx context.Context, g *guest.Guest, o api.ExportOptions, tell func(api.ExportWork)) (work api.ExportWork, err error) {
 	name, err := oneDisk(g, o.Disk)
 	if err != nil {
@@ -309,8 +313,8 @@ func (e *Exports) exportDevice(ctx context.Context, g *guest.Guest, o api.Export
 	return work, nil
 }
 
-// tail is how much is emptied behind a disk on a larger one: an old partition table has its copy
-// at the end.
+// tailWipeSize is how many bytes are zeroed at the end of a device that is larger than the guest's
+// disk. An old GPT has its backup copy there.
 const tail = 1 << 20
 
 func (l *leaving) device(ctx context.Context, name string, to *disk.Device) error {

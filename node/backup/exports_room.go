@@ -12,10 +12,10 @@ import (
 	"vmctl/vm/disk"
 )
 
-// roomLook is the time between two looks at the free space while something is written.
+// transferSpaceInterval is how often free space is checked during an import or export.
 const roomLook = 10 * time.Millisecond
 
-// guardRoom ends what writes to a directory before the guests there lack room.
+// watchTransferSpace calls cancel when the free space in dir falls below the reserve for guests.
 func guardRoom(ctx context.Context, dir string, end context.CancelCauseFunc) (stop func()) {
 	return task.Start(ctx, func(ctx context.Context) {
 		task.Every(ctx, roomLook, func() {
@@ -26,7 +26,8 @@ func guardRoom(ctx context.Context, dir string, end context.CancelCauseFunc) (st
 	})
 }
 
-// exportsBecause is why something was ended, rather than that it was.
+// abortCauseOr returns the cause with which ctx was cancelled. It returns err if ctx is still
+// active or the cause is a plain context.Canceled.
 func exportsBecause(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) {
 		return cause

@@ -11,7 +11,8 @@ import (
 	"vmctl/vm/convert"
 )
 
-// openBackup looks at a backup of Proxmox VE, which may be packed.
+// inspectVMA reads the disk sizes and guest configuration of a Proxmox VE backup, which may be
+// compressed.
 func (c *coming) openBackup(ctx context.Context) error {
 	plain, err := convert.Plain(ctx, c.options.Path)
 	if err != nil {
@@ -30,7 +31,7 @@ func (c *coming) openBackup(ctx context.Context) error {
 	return err
 }
 
-// restore writes the disks of the backup to those of the new guest.
+// restoreVMA writes the disks of a Proxmox VE backup to the new guest's disks.
 func (c *coming) restore(ctx context.Context, l vm.Layout) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

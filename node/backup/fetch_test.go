@@ -10,7 +10,7 @@ import (
 	"vmctl/snapshot"
 )
 
-// TestDamagedLocalCopy is mended from the backup.
+// TestDamagedLocalCopy checks that fetch repairs a damaged local snapshot from the backup.
 func TestDamagedLocalCopy(t *testing.T) {
 	for _, way := range []string{"blocks", "blocks of a removed one", "record"} {
 		t.Run(way, func(t *testing.T) {
@@ -18,7 +18,7 @@ func TestDamagedLocalCopy(t *testing.T) {
 			b.directory("nas")
 			local := b.snapshot("web", "first", disk)
 			found := b.backup("nas", local)
-			b.Snapshots.Local = snapshot.NewLocal(filepath.Join(b.dir, "snapshots")) // has read no block
+			b.Snapshots.Local = snapshot.NewLocal(filepath.Join(b.dir, "snapshots")) // start with an empty block cache
 			here, err := b.here(t.Context(), local.ID)
 			b.must(err)
 			if way == "record" {

@@ -23,19 +23,19 @@ import (
 )
 
 const (
-	// fillLook is how often it is looked for guests whose disks are in a backup: those of an
-	// earlier agent, and those that were taken on.
+	// streamPollInterval is how often guests are checked for unfinished instant restores. Polling
+	// finds those left by a previous agent and those of guests that this node has taken over.
 	fillLook = time.Second
-	// fillAgain is the time until disks are filled again after a failure.
+	// streamRetryDelay is the wait before block streaming is retried after a failure.
 	fillAgain = 10 * time.Second
 )
 
-// fillings are the guests of this node whose disks are in a backup, and are seen to. The zero
-// value is ready.
+// streamSet tracks the guests that have an active block streaming job. The zero value is ready to
+// use.
 type fillings struct {
 	mu    sync.Mutex
 	under map[string]bool
-	fresh chan struct{} // one token: there is a new one
+	fresh chan struct{} // capacity 1; signals a new instant restore
 }
 
 func (f *fillings) woken() chan struct{} {
@@ -54,7 +54,7 @@ func (f *fillings) wake() {
 	}
 }
 
-// begin says whether nobody sees to the guest yet.
+// begin registers a job for the guest. It returns false if the guest already has a job.
 func (f *fillings) begin(id string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -74,8 +74,9 @@ func (f *fillings) end(id string) {
 	delete(f.under, id)
 }
 
-// KeepFilling has guests read what their disks lack from backups, and brings the rest while they
-// run, until ctx ends. QEMU waits for the next agent then.
+// RunStreaming completes instant restores until ctx is cancelled. It serves guests' disk reads from
+// their backups, and streams the remaining blocks while the guests run. After it returns, QEMU
+// blocks such reads until the next agent serves them.
 func (b *Backups) KeepFilling(ctx context.Context) {
 	var jobs sync.WaitGroup
 	defer leave(&jobs)
@@ -100,10 +101,11 @@ func (b *Backups) KeepFilling(ctx context.Context) {
 	}
 }
 
-// errLeft: the guest was removed, or another node owns it.
+// errNotOwner means that the guest was deleted or is now owned by another node.
 var errLeft = errors.New("the guest is not this node's any more")
 
-// fill serves the disks of a guest until they lack nothing.
+// completeInstantRestore streams the guest's disks from its backup, then re-enables the guest's
+// protection.
 func (b *Backups) fill(ctx context.Context, g *guest.Guest) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -130,7 +132,7 @@ func (b *Backups) fill(ctx context.Context, g *guest.Guest) error {
 	return g.Write(func(r *records.Guest) { r.Filling = nil })
 }
 
-// serve has the guest's disks read from the backup until they lack nothing.
+// serveFromBackup exports the backup's disks to QEMU over NBD until block streaming is complete.
 func (b *Backups) serve(ctx context.Context, g *guest.Guest, from records.Filling) error {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
@@ -138,7 +140,7 @@ func (b *Backups) serve(ctx context.Context, g *guest.Guest, from records.Fillin
 	late.tell = func(text string) {
 		b.Alarms.Set(alarmWaits, g.Name(), text != "", g.Name()+" waits for its disks: "+text)
 	}
-	late.tell("") // of an earlier agent
+	late.tell("") // clear an alarm left by a previous agent
 	for _, d := range from.Disks {
 		loan := &snapshot.Loan{
 			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, Key: from.Key, Waits: func(why error) { late.waits(d.Name, from.Place, why) },
@@ -157,7 +159,7 @@ func (b *Backups) serve(ctx context.Context, g *guest.Guest, from records.Fillin
 	return errors.Join(err, <-served)
 }
 
-// listen opens a socket for QEMU alone. What is there of an earlier agent goes.
+// listenForQEMU opens a Unix socket that only QEMU can reach, replacing any stale socket at path.
 func listen(path string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return nil, err
@@ -169,15 +171,15 @@ func listen(path string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Chmod(path, 0o666); err != nil { // QEMU is another user; the directory keeps the rest out
+	if err := os.Chmod(path, 0o666); err != nil { // QEMU runs as another user; the directory restricts access
 		return nil, errors.Join(err, listener.Close())
 	}
 	return listener, nil
 }
 
-// latecomers are the disks that a guest waits for.
+// stalledDisks tracks the disks of a guest whose reads are waiting for the backup target.
 type latecomers struct {
-	tell func(text string) // empty: it waits for none
+	tell func(text string) // text is empty when no disk is stalled
 
 	mu  sync.Mutex
 	why map[string]error
@@ -196,7 +198,8 @@ func (l *latecomers) waits(disk, place string, why error) {
 	l.tell("")
 }
 
-// pull brings what the disks of a guest lack, whenever it runs, until they lack nothing.
+// streamUntilDone runs block streaming whenever the guest is running, and retries until all disks
+// are complete.
 func (b *Backups) pull(ctx context.Context, g *guest.Guest) error {
 	for {
 		var m *state.Machine
@@ -214,7 +217,7 @@ func (b *Backups) pull(ctx context.Context, g *guest.Guest) error {
 	}
 }
 
-// fillDisks fills the disks of a running guest, one after the other.
+// streamDisks streams the disks of a running guest one at a time, and publishes the progress.
 func fillDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
 	var before, all int64
 	disks := g.Now().Record.Filling.Disks
@@ -234,7 +237,8 @@ func fillDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
 	return nil
 }
 
-// protectAgain gives a guest the protection that it had in its backup.
+// restoreProtection gives the guest the protection level and crash policy that it had when it was
+// backed up.
 func (b *Backups) protectAgain(ctx context.Context, g *guest.Guest, from records.Filling) {
 	was := from.Protection.Level
 	if was == vm.ProtectNone || was == "" {

@@ -12,9 +12,9 @@ import (
 	"vmctl/vm"
 )
 
-// restoreAtOnce makes a guest of a backup and has it run before its disks are here: what it reads
-// comes from the place, and the rest behind its back; see KeepFilling. One that is no more goes on
-// where it was, for which its memory comes first.
+// restoreInstant creates a guest from a backup and starts it before its disks are local. Reads are
+// served from the target while the remaining blocks stream in the background; see RunStreaming. A
+// deleted guest resumes from its saved memory, which is loaded before the guest runs.
 func (b *Backups) restoreAtOnce(ctx context.Context, found there, o api.BackupRestoreOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
 	view, name := found.view(), found.Spec.Name
 	if o.As != "" {
@@ -31,7 +31,7 @@ func (b *Backups) restoreAtOnce(ctx context.Context, found there, o api.BackupRe
 		return work, explain("restore "+name+" from "+found.place.Name, err)
 	}
 	work.Warnings = v.Warnings
-	if err := b.lend(ctx, v.UUID, found); err != nil { // nothing has been written to it
+	if err := b.lend(ctx, v.UUID, found); err != nil { // the new guest has no data yet, so remove it
 		if failed := b.Commands.Remove(context.WithoutCancel(ctx), v.UUID, true); failed != nil {
 			b.Commands.Log.Warn("cannot remove a guest that was half restored", "vm", name, "error", failed)
 		}
@@ -50,7 +50,7 @@ func (b *Backups) restoreAtOnce(ctx context.Context, found there, o api.BackupRe
 	return work, nil
 }
 
-// Shelf gives the backups in a place.
+// Store returns the snapshot store of the named backup target.
 func (b *Backups) Shelf(ctx context.Context, name string) (*snapshot.Shelf, error) {
 	place, err := b.Book.place(name)
 	if err != nil {
@@ -59,14 +59,15 @@ func (b *Backups) Shelf(ctx context.Context, name string) (*snapshot.Shelf, erro
 	return b.opens().shelf(ctx, place)
 }
 
-// lend puts on record that a new guest has its disks in a backup. That keeps the backup.
+// beginStreaming records that a new guest reads its disks from a backup. The record protects the
+// backup from deletion.
 func (b *Backups) lend(ctx context.Context, uuid string, found there) error {
 	g, err := b.Commands.Own(uuid)
 	if err != nil {
 		return err
 	}
 	from := records.Filling{Place: found.place.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
-	if found.Spec.Restart.OnCrash == vm.CrashResume { // only a guest with checkpoints can have that
+	if found.Spec.Restart.OnCrash == vm.CrashResume { // this policy requires checkpoints
 		from.OnCrash = vm.CrashResume
 	}
 	for _, d := range found.Disks {
@@ -75,14 +76,15 @@ func (b *Backups) lend(ctx context.Context, uuid string, found there) error {
 	if err := g.Write(func(r *records.Guest) { r.Filling = &from }); err != nil {
 		return err
 	}
-	if _, err := found.shelf.Get(ctx, found.Key); err != nil { // removed before that was on record
+	if _, err := found.shelf.Get(ctx, found.Key); err != nil { // the backup may have been deleted before the record was written
 		return err
 	}
 	b.filling.wake()
 	return nil
 }
 
-// lent are the IDs of backups that guests have their disks in. They are not removed.
+// backupsInUse returns the IDs of the backups that guests are still streaming from. These backups
+// must not be deleted.
 func (b *Backups) lent() map[string]bool {
 	ids := map[string]bool{}
 	for _, g := range b.Commands.Guests.List() {

@@ -12,8 +12,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestLentBackupsStay: a backup that a guest still gets its disks from is not pruned, and neither
-// node forgets its place.
+// TestBackupInUseIsRetained checks that a backup from which a guest is streaming is not pruned, and
+// that its target cannot be removed.
 func TestLentBackupsStay(t *testing.T) {
 	b := newBench(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
@@ -24,7 +24,7 @@ func TestLentBackupsStay(t *testing.T) {
 		_, err := b.bring(t.Context(), b.place("nas"), one, quiet)
 		b.must(err)
 		ids = append(ids, one.ID)
-		time.Sleep(time.Millisecond) // their times are their order
+		time.Sleep(time.Millisecond) // backups are ordered by time
 	}
 	g := b.Commands.Guests.New(vm.Spec{Name: "again", UUID: "again-uuid"})
 	b.Commands.Guests.Add(g)

@@ -15,20 +15,21 @@ import (
 )
 
 const (
-	// keepEvery is how often it is looked for copies that wait for a place.
+	// schedulerInterval is how often the scheduler checks for due backups and pending copies.
 	keepEvery = 10 * time.Second
-	// retryMost is the longest time between two tries.
+	// maxRetryDelay caps the exponential backoff between attempts.
 	retryMost = 5 * time.Minute
-	// standsMost is how long a copy may stand still before it is begun anew: longer than a
-	// slow line needs for one file.
+	// stallTimeout is how long a copy may make no progress before it is aborted and retried. It
+	// must exceed the time that a slow link needs for one file.
 	standsMost = 15 * time.Minute
 )
 
-// errStands: a place does not take anything, and does not say why.
+// errStalled means that a transfer made no progress although the target reported no error.
 var errStands = fmt.Errorf("%w: nothing has moved for %v", repository.ErrAway, standsMost)
 
-// whileMoving is a context that ends when what it is for stands still. moves hears how far it
-// is; -1 ends it.
+// withStallTimeout returns a context that is cancelled with errStalled when a transfer makes no
+// progress for stallTimeout. Call advance with the bytes read so far, and with -1 to release the
+// context.
 func whileMoving(ctx context.Context) (_ context.Context, moves func(read int64)) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(standsMost, func() { cancel(errStands) })
@@ -48,14 +49,15 @@ func whileMoving(ctx context.Context) (_ context.Context, moves func(read int64)
 	}
 }
 
-// runs says whether this agent is not about to end.
+// isRunning reports whether Run has started and the agent is not shutting down.
 func (b *Backups) runs() bool {
 	life := b.life.Load()
 	return life != nil && (*life).Err() == nil
 }
 
-// Keep backs guests up as planned, and copies what waits for a place, until ctx ends. Each place
-// has a goroutine of its own while there is something to do: one that is slow delays no other.
+// Run takes scheduled backups, retries pending copies and runs restore tests until ctx is
+// cancelled. Each target is handled by its own goroutine, so a slow target does not delay the
+// others.
 func (b *Backups) Keep(ctx context.Context) {
 	b.life.Store(&ctx)
 	var jobs sync.WaitGroup
@@ -92,12 +94,12 @@ func (b *Backups) Keep(ctx context.Context) {
 	})
 }
 
-// leaveBound is how long an agent that ends waits for places. Guests freeze when it is away for
-// longer than their leases.
+// shutdownTimeout is how long a stopping agent waits for backup jobs. It is short because guests
+// are paused when the agent is down for longer than their leases.
 const leaveBound = 300 * time.Millisecond
 
-// leave waits for jobs whose context has ended, but not for a place that does not answer: what is
-// cut off there by the end of the process is of no harm.
+// waitForShutdown waits up to shutdownTimeout for cancelled jobs. A job that is blocked on an
+// unresponsive target is abandoned; process exit can interrupt it without harming the repository.
 func leave(jobs *sync.WaitGroup) {
 	done := make(chan struct{})
 	go func() { defer close(done); jobs.Wait() }()
@@ -107,15 +109,15 @@ func leave(jobs *sync.WaitGroup) {
 	}
 }
 
-// attendant looks after one place.
+// targetWorker runs the scheduled work of one backup target.
 type attendant struct {
 	*Backups
 	busy  atomic.Bool
-	tries map[string]try // by guest or copyOf; those of the place itself have no name
+	tries map[string]try // by guest UUID or copyRetryKey; "" is the target itself
 	room  attention
 }
 
-// try is when something is tried again.
+// retryState is the backoff state of a failing operation.
 type try struct {
 	next time.Time
 	wait time.Duration
@@ -123,7 +125,7 @@ type try struct {
 
 func (a *attendant) waits(what string, now time.Time) bool { return now.Before(a.tries[what].next) }
 
-// tried notes how a try has ended.
+// recordAttempt resets the backoff after a success and doubles it after a failure.
 func (a *attendant) tried(what string, err error) {
 	if err == nil {
 		delete(a.tries, what)
@@ -135,8 +137,8 @@ func (a *attendant) tried(what string, err error) {
 	a.tries[what] = t
 }
 
-// attend takes the guests of this node that are due, whatever the place does, and copies what
-// waits for it.
+// runOnce snapshots this node's guests whose backups are due, even if the target is unreachable. It
+// then copies the pending snapshots to the target.
 func (a *attendant) attend(ctx context.Context, place records.BackupPlace, now time.Time) error {
 	defer a.lookForRoom(ctx, place, now)
 	plans, err := a.Book.plans(place.Name)
@@ -161,11 +163,11 @@ func (a *attendant) attend(ctx context.Context, place records.BackupPlace, now t
 	return a.deliverAll(ctx, place, now)
 }
 
-// copyOf names the tries to copy a guest.
+// copyRetryKey returns the backoff key for copying a guest's pending snapshot.
 func copyOf(r records.BackupGuest) string { return "copy " + r.VM }
 
-// deliverAll copies what waits for the place. The guest that has failed last comes last, so that it
-// holds up no other.
+// copyAllPending copies all pending snapshots to the target. Guests whose copies failed most
+// recently go last, so that they do not delay the others.
 func (a *attendant) deliverAll(ctx context.Context, place records.BackupPlace, now time.Time) error {
 	if a.waits("", now) {
 		return nil
@@ -184,7 +186,7 @@ func (a *attendant) deliverAll(ctx context.Context, place records.BackupPlace, n
 		if a.tried(copyOf(r), err); err != nil {
 			a.Commands.Log.Info("backups wait for a place", "vm", g.Name(), "place", place.Name, "reason", err)
 		}
-		if errors.Is(err, repository.ErrAway) { // the others would fare no better
+		if errors.Is(err, repository.ErrAway) { // the other copies would fail too
 			a.tried("", err)
 			return nil
 		}

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// TestOneGuestFails for good, and the next one is copied all the same.
+// TestFailingCopyDoesNotBlockOthers checks that one guest's permanent failure does not prevent the
+// next guest's copy.
 func TestOneGuestFails(t *testing.T) {
 	b := newBench(t)
 	b.directory("nas")

@@ -2,15 +2,15 @@ package backup
 
 import "strings"
 
-// typedKey finds a key as `backup place add` shows it in what a person has kept of it: typed from
-// paper, copied with the word before it, or saved by an editor that adds blanks or marks. Empty:
-// there is none.
+// normalizeKey recovers a generated key, in the form that `backup place add` prints, from text that
+// a person saved. It tolerates retyping from paper, a leading "key" label, and whitespace or byte
+// order marks added by an editor. It returns "" if text is not such a key.
 func typedKey(text string) string {
 	text = strings.Map(func(r rune) rune {
 		switch {
 		case r >= 'A' && r <= 'Z', r >= '2' && r <= '7':
 			return r
-		case r == '0': // neither it nor 8 is in any key
+		case r == '0': // keys never contain 0 or 8
 			return 'O'
 		case r == '8':
 			return 'B'

@@ -8,7 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestKeyOfAPerson opens places with a key that was typed, and with one that has got a blank.
+// TestOpenWithRetypedKey checks that a retyped key, or one with trailing whitespace, opens a target
+// and is stored in its original form.
 func TestKeyOfAPerson(t *testing.T) {
 	for _, keys := range [][2]string{{"ABCDE-FGHIJ-KLMNO-PQRST-UVWXY-Z", "abcde fghij klmno pqrst uvwxy z"}, {"our own", "our own \r\n"}} {
 		url := "dir:" + t.TempDir()

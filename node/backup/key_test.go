@@ -7,7 +7,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// TestTypedKey reads a key as people have it when both hosts are lost.
+// TestNormalizeKey checks that a key is recovered from the forms in which people save it for
+// disaster recovery.
 func TestTypedKey(t *testing.T) {
 	key := repository.NewKey()
 	for _, kept := range []string{

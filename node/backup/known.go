@@ -6,8 +6,8 @@ import (
 	"vmctl/node/api"
 )
 
-// Known is what both nodes know of a guest's backups; nil: it has none, none waits, and it was not
-// restored from another cluster's.
+// GuestStatus returns a guest's backup status from the Catalog. It returns nil if the guest has no
+// backup, has no pending copy, and was not restored from another cluster's backup.
 func (b *Backups) Known(vm string) *api.GuestBackup {
 	rows, err := b.Book.guests(vm)
 	restored, scheduled := b.restoredHere(vm)

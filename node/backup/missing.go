@@ -19,7 +19,8 @@ import (
 	"vmctl/vm"
 )
 
-// label is how a repository's catalog names a backup: its ID, its guest and the ID of its origin.
+// catalogLabel returns a backup's label in the repository catalog: its ID, guest name and origin
+// ID, separated by spaces.
 func label(kept repository.Snapshot) string {
 	one, err := snapshot.Parse(kept)
 	if err != nil {
@@ -28,7 +29,7 @@ func label(kept repository.Snapshot) string {
 	return one.ID + " " + one.Spec.Name + " " + provenanceOf(one).Origin.ID
 }
 
-// listed is a backup as the catalog knows it.
+// catalogEntry is an entry of the repository catalog with its label parsed.
 type listed struct {
 	repository.Entry
 	id, name, originID string
@@ -43,7 +44,8 @@ func (l listed) String() string {
 	return fmt.Sprintf("backup %s of %s of %s", l.id, l.name, l.Time.Local().Format(time.DateTime))
 }
 
-// missingIn returns the backups whose records are missing in a place. It changes nothing, and reads no packs.
+// missingBackups returns the backups that the repository catalog lists but whose records are
+// missing. It writes nothing and reads no packs.
 func (b *Backups) missingIn(ctx context.Context, place records.BackupPlace) (list []listed, err error) {
 	ctx, cancel := context.WithTimeout(ctx, lookBound)
 	defer cancel()
@@ -64,7 +66,8 @@ func (b *Backups) missingIn(ctx context.Context, place records.BackupPlace) (lis
 	return list, nil
 }
 
-// missingWarnings tells of the missing records in a place. A place that cannot be read has none.
+// missingWarnings returns a warning if records are missing from a target. An unreadable target
+// yields no warning.
 func (b *Backups) missingWarnings(ctx context.Context, place records.BackupPlace) []string {
 	missing, err := b.missingIn(ctx, place)
 	if err != nil || len(missing) == 0 {
@@ -73,8 +76,9 @@ func (b *Backups) missingWarnings(ctx context.Context, place records.BackupPlace
 	return []string{fmt.Sprintf("backups are missing in place %s (%d), the newest is %s: see `vmctl backup check %[1]s`", place.Name, len(missing), missing[len(missing)-1])}
 }
 
-// audit returns what a place lacks, apart from what this cluster has removed with a version that keeps
-// no catalog. With record set, it brings the catalog up to date.
+// audit returns what is missing from a target, except backups that this cluster deleted with a
+// release that predates the repository catalog. If updateCatalog is set and nothing else is
+// missing, audit updates the repository catalog.
 func (b *Backups) audit(ctx context.Context, place records.BackupPlace, thorough, record bool) (repository.Findings, error) {
 	r, err := b.opens().get(ctx, place)
 	if err != nil {
@@ -95,14 +99,14 @@ func (b *Backups) audit(ctx context.Context, place records.BackupPlace, thorough
 		}
 	}
 	if record && left.Clean() {
-		if err = r.Accept(ctx, all); errors.Is(err, repository.ErrFull) { // the catalog can wait for room
+		if err = r.Accept(ctx, all); errors.Is(err, repository.ErrFull) { // the update can wait for free space
 			err = nil
 		}
 	}
 	return left, err
 }
 
-// losses describes findings, one sentence for each.
+// describeLosses returns one sentence for each finding.
 func losses(f repository.Findings) (list []string) {
 	for _, e := range f.Missing {
 		list = append(list, parseEntry(e).String()+" is missing: its record is snapshots/"+e.ID)
@@ -121,10 +125,11 @@ func acceptHint(place string) string {
 	return fmt.Sprintf("If the place is a copy, let the copy finish. If the files are lost for good, accept that: `vmctl backup check %s --accept-loss`.", place)
 }
 
-// isComplete refuses a place that lacks files, as an unfinished copy does: the blocks of a missing record
-// seem to be unused, and retention would count a backup that cannot be restored.
+// requireComplete fails if files are missing from a target, as in an unfinished copy of a
+// repository. Pruning such a target is unsafe: the blocks of a missing record look unreferenced,
+// and retention would count backups that cannot be restored.
 func (b *Backups) isComplete(ctx context.Context, place records.BackupPlace, thorough, record bool) error {
-	f, err := b.audit(ctx, place, thorough, record) // first: it tells of a place that is away
+	f, err := b.audit(ctx, place, thorough, record) // first, because it reports an unreachable target
 	if err != nil {
 		return err
 	}
@@ -144,7 +149,8 @@ func (b *Backups) isComplete(ctx context.Context, place records.BackupPlace, tho
 	return nil
 }
 
-// acceptLoss gives up what a place lacks, and returns what that is.
+// acceptLoss accepts the target's missing data as permanently lost, and returns a description of
+// each loss.
 func (b *Backups) acceptLoss(ctx context.Context, place records.BackupPlace, left []there) ([]string, error) {
 	r, err := b.opens().get(ctx, place)
 	if err != nil {
@@ -165,17 +171,19 @@ func (b *Backups) acceptLoss(ctx context.Context, place records.BackupPlace, lef
 	return losses(f), err
 }
 
-// unlistMissing takes a missing backup off the cluster's record. all are the backups that are there.
+// forgetMissing removes a missing backup from the cluster's Catalog. all are the backups that still
+// exist.
 func unlistMissing(b *Backups, place, vm, id string, all []there) error {
 	var gone there
 	gone.VM, gone.ID, gone.place.Name = vm, id, place
 	return unlist(b, gone, slices.DeleteFunc(slices.Clone(all), func(t there) bool { return t.VM != vm }))
 }
 
-// newestAbsent returns the guests whose newest backup to a place is not there. That alone is no loss: the
-// backup may be on another disk that takes turns at the same path.
+// newestAbsent returns the status rows of guests whose newest recorded backup is not in the target.
+// This alone is not a loss, because the backup may be on another disk that rotates through the same
+// path.
 func (b *Backups) newestAbsent(ctx context.Context, place records.BackupPlace) ([]records.BackupGuest, error) {
-	known, err := b.Book.guests("") // first: a backup is in its place before it is known
+	known, err := b.Book.guests("") // first: a backup is written before it is recorded
 	if err != nil {
 		return nil, err
 	}
@@ -196,8 +204,9 @@ func absentText(name string, r records.BackupGuest) string {
 	return fmt.Sprintf("the newest backup of %s, of %s, is not in place %s. If disks take turns there, it is on another disk", name, r.Last.Local().Format(time.DateTime), r.Place)
 }
 
-// giveUp forgets the backup of that ID where it is missing. all are those that there are; nothing is known of
-// the places that are away.
+// abandonMissing removes the backup with the given ID from the catalogs of the first target from
+// which it is missing. all are the backups that exist; unreachable targets are skipped. The result
+// has an empty ID if the backup is not missing anywhere.
 func giveUp(ctx context.Context, b *Backups, id, from string, all []there, away map[string]error) (gone there, err error) {
 	places, err := b.Book.places()
 	if err != nil {

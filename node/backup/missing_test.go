@@ -9,7 +9,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestPruneWithoutRecords keeps the blocks of a place whose directory of records is missing.
+// TestPruneWithoutRecords checks that prune deletes no blocks if the target's directory of records
+// is missing.
 func TestPruneWithoutRecords(t *testing.T) {
 	b := newBench(t)
 	dir, disk := filepath.Join(b.directory("nas"), "snapshots"), noise(1, 1<<17)
@@ -23,7 +24,8 @@ func TestPruneWithoutRecords(t *testing.T) {
 	b.has("nas", one, disk)
 }
 
-// TestRecordsThatVanished are told, and their blocks stay until somebody gives them up.
+// TestMissingRecordsAreReported checks that missing records are reported, and that their blocks are
+// retained until the user removes the backup.
 func TestRecordsThatVanished(t *testing.T) {
 	b := newBench(t)
 	dir, disk := filepath.Join(b.directory("nas"), "snapshots"), noise(1, 1<<17)

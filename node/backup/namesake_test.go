@@ -7,7 +7,8 @@ import (
 	"vmctl/snapshot"
 )
 
-// TestFormerGuestOfThatName finds its backup by the ID, and only so.
+// TestFormerGuestWithSameName checks that the backup of a deleted guest whose name was reused is
+// found only by ID.
 func TestFormerGuestOfThatName(t *testing.T) {
 	b := newBench(t)
 	b.directory("nas")

@@ -12,8 +12,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// TestNewestIsAway pulls the disk with the newest backup out: who asks for the newest gets no older
-// one unawares, and hears how to have that.
+// TestNewestBackupUnreachable checks that an older backup is not silently selected when the newest
+// is on an unplugged disk, and that the hint says how to select it.
 func TestNewestIsAway(t *testing.T) {
 	b := newBench(t)
 	old, usb := t.TempDir(), filepath.Join(t.TempDir(), "usb")
@@ -49,8 +49,8 @@ func TestNewestIsAway(t *testing.T) {
 	}
 }
 
-// TestReadOnly: a share or disk that became read-only says so before the next backup fails, and its
-// backups can still be had.
+// TestReadOnlyTarget checks that a read-only target is reported before a backup fails, and that its
+// backups remain readable.
 func TestReadOnly(t *testing.T) {
 	b := newBench(t)
 	dir := t.TempDir()
@@ -79,7 +79,7 @@ func TestReadOnly(t *testing.T) {
 	}
 }
 
-// TestWhatToDoAboutAFullPlace is said beside where the guest is kept meanwhile.
+// TestFullTargetHint checks that the hint names both the prune command and the pending snapshot.
 func TestWhatToDoAboutAFullPlace(t *testing.T) {
 	said := api.AsError(later(explain("back up web to nas", repository.ErrFull), "backup-1"))
 	if said.Code != api.Conflict || !strings.Contains(said.Hint, "vmctl backup prune") || !strings.Contains(said.Hint, "backup-1") {

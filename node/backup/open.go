@@ -21,16 +21,16 @@ import (
 	"vmctl/vm/redact"
 )
 
-// lookBound is how long a place has to answer who only looks.
+// listTimeout limits how long a listing or status query waits for a target.
 const lookBound = 20 * time.Second
 
-// Kinds of places, as their URLs begin.
+// URL schemes of backup targets.
 const (
 	directoryKind = "dir:"
 	bucketKind    = "s3:"
 )
 
-// locate makes a place of its record. Nobody is asked for anything yet.
+// newBackend returns the storage backend for a target's record. It performs no I/O.
 func locate(p records.BackupPlace) (repository.Place, error) {
 	path, isDirectory := strings.CutPrefix(p.URL, directoryKind)
 	switch {
@@ -48,15 +48,17 @@ func locate(p records.BackupPlace) (repository.Place, error) {
 	return bucket, nil
 }
 
-// Openers opens places, and keeps them open: what they have is read once.
+// repositoryCache opens the repositories of backup targets and keeps them open, so that each index
+// is read only once.
 type Openers struct {
 	mu     sync.Mutex
-	open   map[string]opened // by name
+	open   map[string]opened // by target name
 	writer func(context.Context) (string, error)
 }
 
-// opens gives the places, where this node's agent is known by its snapshots: after a power cut it goes
-// on there at once.
+// repositories returns the repository cache. The cache identifies this node to each repository by
+// the writer ID of the local snapshot store, so that the agent can continue at once after a power
+// failure.
 func (b *Backups) opens() *Openers {
 	b.open.mu.Lock()
 	defer b.open.mu.Unlock()
@@ -69,7 +71,7 @@ func (o *Openers) options(ctx context.Context, key string) repository.Options {
 	writer := o.writer
 	o.mu.Unlock()
 	name, err := writer(ctx)
-	if err != nil { // who needs these snapshots will say so
+	if err != nil { // callers that need the local store report this error
 		name = ""
 	}
 	return repository.Options{Key: []byte(key), Dense: true, Writer: name, Catalog: true, Label: label}
@@ -78,7 +80,7 @@ func (o *Openers) options(ctx context.Context, key string) repository.Options {
 type opened struct {
 	by         records.BackupPlace
 	place      repository.Place
-	header     []byte // of the repository: two disks may take turns in one place
+	header     []byte // detects that another disk was rotated in
 	repository *repository.Repository
 }
 
@@ -87,13 +89,13 @@ func (o *Openers) get(ctx context.Context, p records.BackupPlace) (*repository.R
 	return known.repository, err
 }
 
-// place is where the repository is, as it was opened.
+// backend returns the storage backend through which the target's repository was opened.
 func (o *Openers) place(ctx context.Context, p records.BackupPlace) (repository.Place, error) {
 	known, err := o.known(ctx, p)
 	return known.place, err
 }
 
-// bound has a place take no more than its limit.
+// withQuota wraps backend to enforce the target's size limit, if it has one.
 func bound(p records.BackupPlace, place repository.Place) repository.Place {
 	if p.Limit <= 0 {
 		return place
@@ -124,7 +126,8 @@ func (o *Openers) known(ctx context.Context, p records.BackupPlace) (opened, err
 	return o.keep(ctx, p, place, r)
 }
 
-// openByAnyKey opens whichever of the disks that take turns in a place is there.
+// openByAnyKey tries each of the target's keys, because rotating disks may be encrypted with
+// different keys.
 func (o *Openers) openByAnyKey(ctx context.Context, p records.BackupPlace, place repository.Place) (r *repository.Repository, err error) {
 	for _, key := range keysOf(p) {
 		if r, err = repository.Open(ctx, place, o.options(ctx, key)); !errors.Is(err, repository.ErrKey) {
@@ -134,7 +137,7 @@ func (o *Openers) openByAnyKey(ctx context.Context, p records.BackupPlace, place
 	return r, err
 }
 
-// keysOf returns the keys of a place, the one that was added last first.
+// targetKeys returns the target's encryption keys, most recently added first.
 func keysOf(p records.BackupPlace) []string {
 	return append([]string{p.Key}, strings.FieldsFunc(p.OtherKeys, func(c rune) bool { return c == 0 })...)
 }
@@ -144,7 +147,7 @@ func (o *Openers) keep(ctx context.Context, p records.BackupPlace, place reposit
 	if err != nil {
 		return opened{}, err
 	}
-	if !bytes.Contains(now, []byte(r.ID())) { // what is sealed by the other one could never be read
+	if !bytes.Contains(now, []byte(r.ID())) { // data encrypted under the overwritten header would be unreadable
 		return opened{}, api.Errorf(api.Conflict, "another host has made %s ready at the same moment", place).WithHint("Try again, with the key that it was given.")
 	}
 	o.mu.Lock()
@@ -164,8 +167,9 @@ func (o *Openers) shelf(ctx context.Context, p records.BackupPlace) (*snapshot.S
 	return snapshot.NewShelf(r), nil
 }
 
-// make opens the repository of a place, or makes one where there is none. Without a key a
-// new one is made, and is in p then. With anyKey the place's other keys are tried too.
+// openOrInit opens the target's repository, or initializes one if none exists. If a new repository
+// has no key, openOrInit generates a key and stores it in p. With anyKey, the target's other keys
+// are tried too.
 func (o *Openers) make(ctx context.Context, p *records.BackupPlace, anyKey bool) (made bool, err error) {
 	place, err := locate(*p)
 	if err != nil {
@@ -200,10 +204,11 @@ func (o *Openers) make(ctx context.Context, p *records.BackupPlace, anyKey bool)
 	return made, err
 }
 
-// isEmpty says why no repository can be made in a place that has none.
+// checkEmpty fails if a new repository cannot be created in backend. A directory must exist and be
+// empty.
 func isEmpty(ctx context.Context, place repository.Place) error {
 	directory, ok := place.(*repository.Directory)
-	if !ok { // a bucket may have other things beside ours
+	if !ok { // a bucket may also hold unrelated objects
 		return place.List(ctx, "snapshots/", func(string, int64) error { return nil })
 	}
 	entries, err := os.ReadDir(directory.Path)
@@ -221,7 +226,7 @@ func isEmpty(ctx context.Context, place repository.Place) error {
 	return nil
 }
 
-// explain gives failures of places the codes and hints that users see.
+// targetError converts an error from a backup target into an API error with a hint.
 func explain(what string, err error) error {
 	var said *api.Error
 	switch {
@@ -247,7 +252,7 @@ func explain(what string, err error) error {
 	return api.Errorf(api.Failed, "%s: %v", what, err)
 }
 
-// oneLine is an error for a list.
+// oneLine returns the text of err with all whitespace collapsed to single spaces.
 func oneLine(err error) string {
 	return strings.Join(strings.Fields(fmt.Sprint(err)), " ")
 }

@@ -15,13 +15,13 @@ import (
 	"vmctl/snapshot"
 )
 
-// origin is the cluster that wrote a backup, or the node if it was in no cluster.
+// origin identifies the cluster that wrote a backup, or the node if it was standalone.
 type origin struct {
 	ID   string `json:"id"`
 	Name string `json:"name"`
 }
 
-// unknownOrigin stands for all foreign backups of versions that recorded no origin.
+// unknownOrigin stands for all foreign backups written by releases that recorded no origin.
 var unknownOrigin = origin{ID: "unknown", Name: "unknown"}
 
 // allOrigins selects every origin.
@@ -34,24 +34,28 @@ func (o origin) String() string {
 	return fmt.Sprintf("%s (%s)", o.Name, o.ID[:min(8, len(o.ID))])
 }
 
-// matches reports whether a user's word is the origin's name, or at least 8 characters of its ID.
+// matches reports whether selector is the origin's name, or a prefix of its ID of at least 8
+// characters.
 func (o origin) matches(word string) bool {
 	return word == o.Name || len(word) >= 8 && strings.HasPrefix(strings.ToLower(o.ID), strings.ToLower(word))
 }
 
-// provenance is stored with each backup. Fields are added, never renamed.
+// provenance is stored with each backup. Fields may be added but never renamed.
 type provenance struct {
 	Origin origin `json:"origin"`
-	// Formerly are the IDs under which the origin's nodes wrote backups before they formed a cluster.
+	// Formerly lists the IDs under which the origin's nodes wrote backups before they formed a
+	// cluster.
 	Formerly []string `json:"formerly,omitempty"`
-	// Nodes are the names by which the origin recognises its backups of this guest that have no origin.
+	// Nodes lists the node names by which the origin recognises its older backups of this guest,
+	// which record no origin.
 	Nodes []string `json:"nodes,omitempty"`
-	// Plan is the guest's schedule in this place, and OtherPlaces are those where it had one too.
+	// Plan is the guest's backup plan in this target. OtherPlaces lists the other targets in which
+	// the guest had a schedule.
 	Plan        *api.BackupPlan `json:"plan,omitempty"`
 	OtherPlaces []string        `json:"other_places,omitempty"`
 }
 
-// provenanceOf returns the zero value for a backup that has none.
+// provenanceOf returns a backup's provenance, or the zero value if it has none.
 func provenanceOf(one snapshot.Snapshot) (p provenance) {
 	if json.Unmarshal([]byte(one.Provenance), &p) != nil {
 		return provenance{}
@@ -59,7 +63,7 @@ func provenanceOf(one snapshot.Snapshot) (p provenance) {
 	return p
 }
 
-// site is what this cluster recognises its own backups by.
+// site holds the identities by which this cluster recognises its own backups.
 type site struct {
 	origin
 	clustered bool
@@ -86,8 +90,9 @@ func (b *Backups) site(ctx context.Context) (s site, err error) {
 	return s, err
 }
 
-// nodesFor returns the node names that mark a guest's backups without an origin as this cluster's. Two
-// sites may use the same names, so the own name proves nothing for a guest that came from another site.
+// nodesFor returns the node names that identify a guest's origin-less backups as this cluster's.
+// Two sites may use the same node names, so this node's name proves nothing for a guest that was
+// restored from another site.
 func (s site) nodesFor(vm string) []string {
 	if s.marks[records.BackupRestoredKey(vm, true)] {
 		return s.nodes[1:]
@@ -95,8 +100,9 @@ func (s site) nodesFor(vm string) []string {
 	return s.nodes
 }
 
-// owns reports whether this cluster wrote a backup. known are the cluster's rows about the guest, and
-// created is when the guest was created here, zero if it is not here.
+// owns reports whether this cluster wrote a backup. known holds the guest's status rows from the
+// Catalog. created is when the guest was created in this cluster, or zero if it does not exist
+// here.
 func (s site) owns(t there, known []records.BackupGuest, created time.Time) bool {
 	if id := t.provenance.Origin.ID; id != "" {
 		return id == s.ID || s.marks[records.BackupOriginKey(id)]
@@ -113,8 +119,8 @@ func (s site) owns(t there, known []records.BackupGuest, created time.Time) bool
 	return !t.Time.Before(created) || s.marks[records.BackupRestoredKey(t.VM, false)]
 }
 
-// attribute sets the origin of each backup in a list. Backups that a site wrote under an earlier identity
-// get its present one.
+// assignOrigins sets the origin of each backup in list. Backups that a site wrote under an earlier
+// identity get the site's current identity.
 func (b *Backups) attribute(ctx context.Context, list []there) error {
 	s, err := b.site(ctx)
 	if err != nil {
@@ -156,14 +162,14 @@ func (b *Backups) attribute(ctx context.Context, list []there) error {
 	return nil
 }
 
-// newProvenance returns what is stored with a backup of a guest that is written to a place now.
+// newProvenance returns the provenance to store with a new backup of a guest in a target.
 func (b *Backups) newProvenance(ctx context.Context, vm, place string) (provenance, error) {
 	s, err := b.site(ctx)
 	if err != nil {
 		return provenance{}, err
 	}
 	p := provenance{Origin: s.origin, Nodes: s.nodesFor(vm)}
-	if key := records.BackupOriginKey(s.ID); !s.clustered && !s.marks[key] { // for the cluster that it may join
+	if key := records.BackupOriginKey(s.ID); !s.clustered && !s.marks[key] { // lets a cluster that this node joins later claim these backups
 		if err := b.Book.mark(key); err != nil {
 			return p, err
 		}
@@ -184,7 +190,7 @@ func (b *Backups) newProvenance(ctx context.Context, vm, place string) (provenan
 	return p, err
 }
 
-// originsOf returns the origins in a list, each once.
+// originsOf returns the distinct origins of the backups in list.
 func originsOf(list []there) (origins []origin) {
 	for _, t := range list {
 		if !slices.Contains(origins, t.origin) {
@@ -202,7 +208,8 @@ func originsText(origins []origin) string {
 	return strings.Join(names, ", ")
 }
 
-// fromOrigin returns the backups of the one origin that a user has named.
+// filterByOrigin returns the backups of the origin that selector names. It fails unless exactly one
+// origin matches.
 func fromOrigin(list []there, word string) ([]there, error) {
 	named := slices.DeleteFunc(slices.Clone(list), func(t there) bool { return !t.origin.matches(word) })
 	switch origins := originsOf(named); {
@@ -214,13 +221,13 @@ func fromOrigin(list []there, word string) ([]there, error) {
 	return named, nil
 }
 
-// own returns the backups of this cluster.
+// ownBackups returns the backups in list that this cluster wrote.
 func own(list []there) []there {
 	return slices.DeleteFunc(slices.Clone(list), func(t there) bool { return t.foreign })
 }
 
-// preferred returns the backups of a guest that a restore takes the newest of, if its user has named no
-// backup and no origin: this cluster's, or else those of the only origin.
+// preferredBackups returns the candidates for a restore when the user names neither a backup nor an
+// origin: this cluster's backups, or else those of the only origin.
 func (b *Backups) preferred(list []there, name string) ([]there, error) {
 	if mine := own(list); len(mine) > 0 {
 		return mine, nil
@@ -232,7 +239,7 @@ func (b *Backups) preferred(list []there, name string) ([]there, error) {
 	}
 	rows, err := b.Book.guests(list[0].VM)
 	rows = slices.DeleteFunc(rows, func(r records.BackupGuest) bool { return r.LastID == "" })
-	found := func(r records.BackupGuest) bool { // as after the node has left its cluster
+	found := func(r records.BackupGuest) bool { // for example after the node left its cluster
 		return slices.ContainsFunc(list, func(t there) bool { return t.ID == r.LastID })
 	}
 	if len(rows) > 0 && !slices.ContainsFunc(rows, found) {

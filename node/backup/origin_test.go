@@ -13,7 +13,7 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// otherSite is another node, in no cluster, that uses the same directory as place nas.
+// otherSite returns a standalone node that uses dir as its target "nas".
 func otherSite(t *testing.T, name, dir string) *bench {
 	b := newBench(t)
 	b.Commands.Node = name
@@ -22,7 +22,7 @@ func otherSite(t *testing.T, name, dir string) *bench {
 	return b
 }
 
-// ids returns the IDs of the backups in all places, the oldest first.
+// ids returns the IDs of the backups in all targets, oldest first.
 func (b *bench) ids() string {
 	list, _, err := b.all(b.t.Context(), "")
 	b.must(err)
@@ -78,7 +78,8 @@ func TestSitesShareRepository(t *testing.T) {
 	}
 }
 
-// TestBackupsWithoutOrigin are this cluster's if its records say so; a node's name alone is not enough.
+// TestBackupsWithoutOrigin checks that such backups count as this cluster's only if its records
+// agree. A matching node name is not enough.
 func TestBackupsWithoutOrigin(t *testing.T) {
 	made := time.Unix(1000, 0)
 	wrote := []records.BackupGuest{{LastID: "OTHER"}}
@@ -105,7 +106,8 @@ func TestBackupsWithoutOrigin(t *testing.T) {
 	}
 }
 
-// TestMissingRecordStopsRetention, and a restore of the newest backup, until the loss is accepted.
+// TestMissingRecordStopsRetention checks that a missing record blocks retention and restoring the
+// newest backup until the loss is accepted.
 func TestMissingRecordStopsRetention(t *testing.T) {
 	b := newBench(t)
 	dir := b.directory("nas")
@@ -137,7 +139,8 @@ func TestMissingRecordStopsRetention(t *testing.T) {
 	}
 }
 
-// TestDamageOfAnotherDisk stays on record when the disk that takes turns with it is checked.
+// TestDamageOfAnotherDisk checks that checking one rotating disk preserves the damage recorded for
+// another.
 func TestDamageOfAnotherDisk(t *testing.T) {
 	b := newBench(t)
 	b.directory("usb")
@@ -149,7 +152,8 @@ func TestDamageOfAnotherDisk(t *testing.T) {
 	}
 }
 
-// TestOwnRemovalsExplainNoLoss: only the events of versions without a catalog do.
+// TestOwnRemovalsExplainNoLoss checks that only events from releases without a repository catalog
+// can explain a missing record.
 func TestOwnRemovalsExplainNoLoss(t *testing.T) {
 	var one there
 	one.Spec.Name, one.place.Name, one.ID, one.Time = "db", "nas", "ID", time.Unix(1000, 0)

@@ -41,13 +41,13 @@ func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 		return api.BackupPlace{}, api.Errorf(api.Usage, "%s: the CA has %d bytes, and %d are the most", what, len(p.CA), api.MostCA).WithHint("Give --ca-file a file with only the CA of this server.")
 	}
 	for _, old := range all {
-		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // new credentials need no CA again
+		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // renewing credentials keeps the CA
 			p.CA = old.CA
 		}
-		if old.Name == p.Name && old.URL == p.URL && p.Key == "" { // only what the server wants may be new
+		if old.Name == p.Name && old.URL == p.URL && p.Key == "" { // renewing credentials keeps the key
 			p.Key = old.Key
 		}
-		if old.Name == p.Name && old.URL == p.URL { // the disk that is there now may be one of several
+		if old.Name == p.Name && old.URL == p.URL { // keep the keys of the other rotating disks
 			p.OtherKeys = strings.Join(slices.DeleteFunc(keysOf(old), func(key string) bool { return key == p.Key }), "\x00")
 		}
 		if old.Name == p.Name && old.URL != p.URL {
@@ -63,7 +63,7 @@ func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 	if err != nil {
 		return api.BackupPlace{}, explain(what, err)
 	}
-	// Its key must not be lost with a client that has left.
+	// Store the target even if the client has disconnected, or a generated key would be lost.
 	if err := b.Book.change(records.BackupPlaceKey(p.Name), func(r *records.Backup) error { r.Place = &p; return nil }); err != nil {
 		return api.BackupPlace{}, err
 	}
@@ -79,7 +79,7 @@ func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 	return view, nil
 }
 
-// sameAs is the name of another place that is where this one is; empty: there is none.
+// duplicateTarget returns the name of another target with the same location as p, or "".
 func sameAs(p records.BackupPlace, all []records.BackupPlace) (string, error) {
 	here, err := locate(p)
 	if err != nil {
@@ -87,7 +87,7 @@ func sameAs(p records.BackupPlace, all []records.BackupPlace) (string, error) {
 	}
 	for _, other := range all {
 		there, err := locate(other)
-		if err != nil || other.Name == p.Name { // one of a newer vmctl
+		if err != nil || other.Name == p.Name { // an error means a URL scheme of a newer vmctl
 			continue
 		}
 		same := strings.TrimRight(here.String(), "/") == strings.TrimRight(there.String(), "/")
@@ -103,7 +103,7 @@ func sameAs(p records.BackupPlace, all []records.BackupPlace) (string, error) {
 	return "", nil
 }
 
-// look says how a place is.
+// targetStatus returns the API view of a target, with its plans, backup count and free space.
 func (b *Backups) look(ctx context.Context, p records.BackupPlace) api.BackupPlace {
 	view := api.BackupPlace{Name: p.Name, URL: p.URL, Sealed: p.Key != "", LimitBytes: p.Limit}
 	ctx, cancel := context.WithTimeout(ctx, lookBound)
@@ -132,7 +132,7 @@ func (b *Backups) look(ctx context.Context, p records.BackupPlace) api.BackupPla
 	return view
 }
 
-// isReadOnly reports whether a place is a directory on a read-only file system.
+// isReadOnly reports whether a target is a directory on a read-only file system.
 func isReadOnly(p records.BackupPlace) bool {
 	path, isDirectory := strings.CutPrefix(p.URL, directoryKind)
 	return isDirectory && errors.Is(unix.Access(path, unix.W_OK), unix.EROFS)

@@ -17,7 +17,7 @@ import (
 	"vmctl/vm"
 )
 
-// leastPeriod is the least time between two runs of a plan.
+// minPlanInterval is the minimum time between two runs of a plan.
 const leastPeriod = 5 * time.Minute
 
 // PlanBackups implements api.BackupKeeper.
@@ -55,8 +55,9 @@ func (b *Backups) PlanBackups(_ context.Context, place string, plan api.BackupPl
 	})
 }
 
-// planFor is the plan for a guest of this node; nil: there is none. What was due before there was
-// the guest is nothing that it missed. One that is there for a test is not backed up.
+// effectivePlan returns the plan that applies to a guest, or nil if there is none, another node
+// owns the guest, or it is a restore test guest. Since is moved forward to the guest's creation, so
+// that earlier runs do not count as missed.
 func planFor(plans []records.BackupPlan, g *guest.Guest) *records.BackupPlan {
 	plan := planOf(plans, g.ID)
 	if plan == nil || !g.IsMine() || isTrial(g.Spec()) {
@@ -69,38 +70,38 @@ func planFor(plans []records.BackupPlan, g *guest.Guest) *records.BackupPlan {
 	return &own
 }
 
-// due says whether a guest is to be backed up by a plan now, and since when. Missed runs are made
-// up for by one.
+// isDue reports whether a scheduled backup is due, and since when. Several missed runs result in a
+// single backup.
 func due(plan *records.BackupPlan, r records.BackupGuest, now time.Time) (since time.Time, is bool) {
 	if plan == nil || plan.Schedule == "" {
 		return since, false
 	}
 	calendar, err := schedule.Parse(plan.Schedule)
-	if err != nil { // a newer vmctl has set it
+	if err != nil { // written by a newer vmctl
 		return since, false
 	}
 	last := r.Begun
 	if plan.Since.After(last) && !isAhead(plan.Since, now) {
 		last = plan.Since
 	}
-	if last.IsZero() || isAhead(last, now) { // nobody knows what was missed
+	if last.IsZero() || isAhead(last, now) { // the time of the last run is unknown
 		return now, true
 	}
 	is, since = calendar.Due(last.In(now.Location()), now)
 	return since, is
 }
 
-// ahead is how far the clocks of two nodes may differ.
+// maxClockSkew is the tolerated difference between the clocks of two nodes.
 const ahead = time.Hour
 
-// isAhead says whether a time on record is of a clock that was wrong, or this node's is. Nothing may
-// wait for such a time to come.
+// isInFuture reports whether a recorded time is so far ahead that either the recording clock or
+// this node's clock is wrong. Callers must never wait for such a time.
 func isAhead(t, now time.Time) bool { return t.After(now.Add(ahead)) }
 
-// lateMargin is what a backup may take.
+// lateMargin is the time that a backup may take before it counts as missed.
 const lateMargin = 2 * time.Hour
 
-// late says whether a guest has missed two backups of a plan in a row.
+// isLate reports whether a guest has missed two consecutive scheduled backups.
 func late(plan *records.BackupPlan, r records.BackupGuest, now time.Time) bool {
 	if plan == nil || plan.Schedule == "" {
 		return false
@@ -117,12 +118,12 @@ func late(plan *records.BackupPlan, r records.BackupGuest, now time.Time) bool {
 	return !second.IsZero() && now.After(second.Add(lateMargin))
 }
 
-// begin keeps a guest on this host that is due since then, for a place. A snapshot that was
-// taken for another place after that will do, if it is as the plan says.
+// startScheduledBackup snapshots a guest whose backup is due, and queues the copy to the target. It
+// reuses a snapshot taken for another target after since, if that snapshot satisfies the plan.
 func (b *Backups) begin(ctx context.Context, place string, plan records.BackupPlan, g *guest.Guest, since time.Time) error {
 	end, ok := b.turns.guest(g.ID)
 	if !ok {
-		return nil // the next time
+		return nil // retried on the next tick
 	}
 	defer end()
 	plan.Quiesce = plan.Quiesce && answers(g)
@@ -142,8 +143,9 @@ func (b *Backups) begin(ctx context.Context, place string, plan records.BackupPl
 	return b.Book.note(g.ID, place, func(r *records.BackupGuest) { r.Begun = time.Now() })
 }
 
-// calmly takes a guest with its file systems frozen, if that is wanted. Where it fails each time, as
-// with a script in the guest that does, a backup as after a power cut is better than none.
+// takeWithQuiesceFallback takes a snapshot, quiesced if requested. If quiescing fails, it retries
+// without: a broken freeze hook in the guest fails every time, and a crash-consistent backup is
+// better than none.
 func (b *Backups) calmly(name string, quiesce bool, take func(quiesce bool) (snapshot.Snapshot, error)) (snapshot.Snapshot, error) {
 	one, err := take(quiesce)
 	if err == nil || !quiesce {
@@ -156,7 +158,8 @@ func (b *Backups) calmly(name string, quiesce bool, take func(quiesce bool) (sna
 	return one, err
 }
 
-// takenSince finds a snapshot that was taken for a backup of the guest after a time, and serves a plan.
+// findReusableSnapshot returns the guest's newest backup snapshot that was taken after since and
+// satisfies plan. It returns errSnapshotGone if there is none.
 func (b *Backups) takenSince(ctx context.Context, uuid string, plan records.BackupPlan, since time.Time) (snapshot.Snapshot, error) {
 	list, err := b.Snapshots.Everywhere(ctx)
 	if err != nil {
@@ -170,21 +173,22 @@ func (b *Backups) takenSince(ctx context.Context, uuid string, plan records.Back
 	return snapshot.Snapshot{}, errGone
 }
 
-// serves says whether a snapshot is as a plan asks. A guest that was off has no memory and nothing to freeze.
+// satisfiesPlan reports whether a snapshot has the memory and quiescing that plan requires. A
+// snapshot of a stopped guest satisfies every plan.
 func serves(one snapshot.Record, plan records.BackupPlan) bool {
 	return one.RunState == string(vm.StateStopped) || one.Memory != plan.NoMemory && (one.Quiesced || !plan.Quiesce)
 }
 
-// deliver copies the snapshot of a guest that waits for a place, and removes there what its plan
-// does not keep; if the place is full, it does so first.
+// copyPending copies a guest's pending snapshot to the target, then applies the plan's retention
+// policy. If the target is full, copyPending prunes it and retries once.
 func (b *Backups) deliver(ctx context.Context, place records.BackupPlace, r records.BackupGuest) error {
 	end, ok := b.turns.guest(r.VM)
 	if !ok {
-		return nil // the next time
+		return nil // retried on the next tick
 	}
 	defer end()
 	found, err := b.find(ctx, r.Waiting)
-	if errors.Is(err, errGone) { // its user has removed it, or it went with a host: the next one is due
+	if errors.Is(err, errGone) { // deleted or lost with a host: make a new backup due
 		return b.Book.note(r.VM, r.Place, func(r *records.BackupGuest) { r.Waiting, r.Failure, r.Full, r.Begun = "", "", false, time.Time{} })
 	}
 	if err != nil {

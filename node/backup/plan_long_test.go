@@ -19,7 +19,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestCheckAndPrune finds a damaged pack, mends it from this host, and removes what is not to stay.
+// TestCheckAndPrune checks that a damaged pack is repaired from local snapshots, and that prune
+// applies the retention policy.
 func TestCheckAndPrune(t *testing.T) {
 	b := newBench(t)
 	dir := t.TempDir()
@@ -66,7 +67,8 @@ func TestCheckAndPrune(t *testing.T) {
 	b.has("nas", made[2], disks[2])
 }
 
-// TestDamagedIsNotGood: the older backup stays if a check has found that the newest is damaged.
+// TestDamagedIsNotGood checks that the older backup is retained if a check found the newest
+// damaged.
 func TestDamagedIsNotGood(t *testing.T) {
 	b, dir := newBench(t), t.TempDir()
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir})
@@ -76,7 +78,7 @@ func TestDamagedIsNotGood(t *testing.T) {
 		_, err := b.bring(t.Context(), b.place("nas"), one, quiet)
 		b.must(err)
 	}
-	b.must(os.RemoveAll(filepath.Join(b.dir, "snapshots"))) // or they would mend it
+	b.must(os.RemoveAll(filepath.Join(b.dir, "snapshots"))) // otherwise the check would repair the pack
 	packs, err := filepath.Glob(filepath.Join(dir, "packs", "*", "*"))
 	b.must(err)
 	slices.SortFunc(packs, func(x, y string) int { return int(size(y) - size(x)) })
@@ -103,7 +105,7 @@ func size(path string) int64 {
 	return info.Size()
 }
 
-// TestFullPlaceMakesRoom removes what a plan does not keep when a new backup has no room.
+// TestFullTargetIsPruned checks that retention is applied early when a new backup does not fit.
 func TestFullPlaceMakesRoom(t *testing.T) {
 	b := newBench(t)
 	dir := t.TempDir()

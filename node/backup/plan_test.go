@@ -17,11 +17,11 @@ import (
 	"vmctl/vm"
 )
 
-// at is a time of one week in December, whose first day is a Monday.
+// testTime returns a time in December 2026, where day 1 is a Monday.
 func at(day, hour int) time.Time { return time.Date(2026, 12, 6+day, hour, 0, 0, 0, time.UTC) }
 
-// TestDueAndLate: what was missed is made up for once, by whichever node has the guest then; two
-// in a row that were missed are too many.
+// TestDueAndLate checks that missed runs result in one backup, on whichever node owns the guest,
+// and that two consecutive misses count as late.
 func TestDueAndLate(t *testing.T) {
 	daily := &records.BackupPlan{Schedule: "daily", Since: at(1, 12)}
 	for _, test := range []struct {
@@ -57,13 +57,13 @@ func TestDueAndLate(t *testing.T) {
 	}
 }
 
-// TestNotQuiesced: a guest whose agent fails to freeze it is backed up all the same, and one that
-// fails anyway is told of as it is.
+// TestQuiesceFallback checks that a guest is backed up even if freezing fails, and that other
+// failures are still returned.
 func TestNotQuiesced(t *testing.T) {
 	b := newBench(t)
 	for _, test := range []struct {
 		name           string
-		wanted, freeze bool // freeze: the guest can
+		wanted, freeze bool // freeze: freezing succeeds
 		works          bool
 		tries          string
 	}{
@@ -86,7 +86,7 @@ func TestNotQuiesced(t *testing.T) {
 	}
 }
 
-// TestPlanOf: a guest's own plan goes before that of all.
+// TestMatchPlan checks that a guest's own plan takes precedence over the plan for all guests.
 func TestPlanOf(t *testing.T) {
 	all, own := records.BackupPlan{Schedule: "daily"}, records.BackupPlan{VM: "web", Schedule: "hourly"}
 	for _, plans := range [][]records.BackupPlan{{all, own}, {own, all}} {
@@ -99,7 +99,8 @@ func TestPlanOf(t *testing.T) {
 	}
 }
 
-// TestPlanFor: a new guest has missed nothing, and one of a test is left alone.
+// TestEffectivePlan checks that a new guest has missed no runs, and that test guests and the peer's
+// guests have no plan.
 func TestPlanFor(t *testing.T) {
 	b := newBench(t)
 	plans := []records.BackupPlan{{Schedule: "daily", Since: at(1, 0)}}
@@ -124,7 +125,8 @@ func TestPlanFor(t *testing.T) {
 	}
 }
 
-// TestUsersGuestOfThatName is backed up, and is not removed as what a test has left.
+// TestUserGuestWithTestPrefix checks that a user's guest named like a test guest is backed up and
+// not removed.
 func TestUsersGuestOfThatName(t *testing.T) {
 	b := newBench(t)
 	g := b.Commands.Guests.New(vm.Spec{
@@ -142,8 +144,8 @@ func TestUsersGuestOfThatName(t *testing.T) {
 	}
 }
 
-// TestRejected: the newest that works stays whatever a policy says, and so does the newest that was
-// tried.
+// TestExpiredBackups checks that the newest good backup and the newest tested backup are retained
+// under any policy.
 func TestRejected(t *testing.T) {
 	var mine []there
 	for day := 1; day <= 5; day++ {
@@ -176,8 +178,8 @@ func TestRejected(t *testing.T) {
 	}
 }
 
-// TestClockWasAhead: one backup is of a time years ahead. Later ones are neither removed for it, nor
-// passed over.
+// TestFutureDatedBackup checks that a backup dated years ahead neither displaces later backups nor
+// is selected instead of them.
 func TestClockWasAhead(t *testing.T) {
 	var mine []there
 	var before []string
@@ -218,7 +220,7 @@ func used(t *testing.T, dir string) (total int64) {
 	return total
 }
 
-// TestUntried: once a week in each place that has a backup.
+// TestDueForTest checks that a restore test is due weekly in each target that has a backup.
 func TestUntried(t *testing.T) {
 	rows := []records.BackupGuest{
 		{VM: "new", Place: "a", Last: at(1, 0)}, {VM: "new", Place: "b", Last: at(1, 0)}, {VM: "none", Place: "a"},
@@ -235,7 +237,8 @@ func TestUntried(t *testing.T) {
 	}
 }
 
-// TestScheduleThatIsOver would never be due, and its user believe that there are backups.
+// TestPastScheduleIsRejected checks that a schedule that can never be due is refused, since the
+// user would rely on backups that never run.
 func TestScheduleThatIsOver(t *testing.T) {
 	b := newBench(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})

@@ -31,7 +31,7 @@ func (b *Backups) PrunePlace(ctx context.Context, name string, o api.BackupPrune
 	return work, nil
 }
 
-// prune removes what is not to stay, and frees the space that no backup needs.
+// prune applies retention to a target and frees the space of unreferenced data.
 func (b *Backups) prune(ctx context.Context, place records.BackupPlace, o api.BackupPruneOptions) (done api.BackupPruned, err error) {
 	if err := b.isComplete(ctx, place, true, !o.DryRun); err != nil {
 		return done, err
@@ -49,8 +49,9 @@ func (b *Backups) prune(ctx context.Context, place records.BackupPlace, o api.Ba
 	return done, err
 }
 
-// judge removes the backups that retention does not keep: this cluster's, or those of the origin that o
-// names. Backups of guests without a plan stay, and of each guest and origin the newest that works.
+// applyRetention deletes the backups that the retention policy rejects, among those of this cluster
+// or of the origin that o names. Without a policy in o, backups of guests that have no plan are
+// retained. The newest good backup of each guest and origin is always retained.
 func (b *Backups) judge(ctx context.Context, place records.BackupPlace, o api.BackupPruneOptions) (done api.BackupPruned, err error) {
 	list, _, err := readable(ctx, b, place)
 	if err != nil {
@@ -109,8 +110,8 @@ func (b *Backups) judge(ctx context.Context, place records.BackupPlace, o api.Ba
 	return done, nil
 }
 
-// judged is what is known of guests' backups. One that a check has found damaged in this place is like one
-// that was tried in vain.
+// testResults returns the restore test results that apply to a target. A backup that a check found
+// damaged in this target is reported as a failed test; damage in other targets is omitted.
 func judged(b *Backups, place string) ([]records.BackupGuest, error) {
 	known, err := b.Book.guests("")
 	if err != nil {
@@ -121,7 +122,7 @@ func judged(b *Backups, place string) ([]records.BackupGuest, error) {
 	})
 	err = b.Book.list(records.BackupDamageKey(place), func(r records.Backup) {
 		for _, id := range r.Damage.IDs {
-			if r.Damage.Place == place { // and not one whose name begins so
+			if r.Damage.Place == place { // the prefix also matches longer names
 				known = append(known, records.BackupGuest{Tried: &records.BackupTrial{ID: id, Failed: "it is damaged"}})
 			}
 		}
@@ -129,14 +130,16 @@ func judged(b *Backups, place string) ([]records.BackupGuest, error) {
 	return known, err
 }
 
-// isKnown says whether there is such a guest here. What is there of others may be another
-// cluster's, or all that is left of them.
+// guestExists reports whether the guest exists in this cluster. Backups of other guests may belong
+// to another cluster, or be all that remains of a deleted guest.
 func isKnown(b *Backups, vm string) bool { return b.Commands.Guests.Get(vm) != nil }
 
-// rejected are the backups of one guest that a policy does not keep. The newest that was tried
-// with success stays, and one that was tried in vain does not count as good. Those that somebody
-// has described are not for a schedule to remove. Those of a time that is still to come neither go
-// nor count: else the newest would go for them, or all if it is this node's clock that is wrong.
+// expiredBackups returns the backups of one guest that policy does not retain.
+//   - The newest backup that passed a restore test is retained; one that failed does not count as
+//     good.
+//   - A schedule never deletes a backup that has a description.
+//   - Backups dated in the future are neither deleted nor counted. Otherwise they would displace
+//     the newest backup, or all backups if this node's clock is the wrong one.
 func rejected(policy schedule.Policy, bySchedule bool, mine []there, known []records.BackupGuest, now time.Time) (gone []there) {
 	var list []schedule.Snapshot
 	for _, t := range mine {
@@ -151,7 +154,8 @@ func rejected(policy schedule.Policy, bySchedule bool, mine []there, known []rec
 		}
 		list = append(list, s)
 	}
-	// The good ones are counted among themselves. The others stay for their time: they may be mended.
+	// Apply the policy to the good backups alone, so that bad ones do not use up their slots. Bad
+	// backups are retained for their normal period, because they may still be repaired.
 	stays := map[string]bool{}
 	for _, d := range policy.Decide(slices.DeleteFunc(slices.Clone(list), func(s schedule.Snapshot) bool { return !s.Good })) {
 		stays[d.ID] = d.Keep()
@@ -164,11 +168,12 @@ func rejected(policy schedule.Policy, bySchedule bool, mine []there, known []rec
 	return gone
 }
 
-// freeEvery is the time between two looks for space that no backup needs: that reads much of
-// what is known of the place.
+// pruneInterval is the minimum time between automatic searches for unreferenced data, which read
+// much of the repository's metadata.
 const freeEvery = 20 * time.Hour
 
-// thin does what the plan of a guest says after a new backup.
+// pruneAfterBackup applies a guest's retention policy after a new backup, and frees space at most
+// once per pruneInterval.
 func (b *Backups) thin(ctx context.Context, place records.BackupPlace, vm string) error {
 	if err := b.isComplete(ctx, place, false, true); err != nil {
 		if said := api.AsError(err); said.Code == api.Unsafe {
@@ -188,7 +193,7 @@ func (b *Backups) thin(ctx context.Context, place records.BackupPlace, vm string
 	if err != nil {
 		return err
 	}
-	disk := place.Name + "/" + r.ID() // several may take turns
+	disk := place.Name + "/" + r.ID() // rotating disks are tracked separately
 	freed, _ := b.freed.Load(disk)
 	last, _ := freed.(time.Time)
 	if _, unused := b.unused.Load(place.Name); !unused || time.Since(last) < freeEvery {

@@ -9,7 +9,8 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// TestDamagedDoNotCount for what is kept. They stay for their time, in which they may be mended.
+// TestDamagedDoNotCount checks that damaged backups use no retention slots, but are retained for
+// their normal period so that they can be repaired.
 func TestDamagedDoNotCount(t *testing.T) {
 	var mine []there
 	var known []records.BackupGuest

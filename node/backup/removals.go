@@ -9,30 +9,32 @@ import (
 	"vmctl/node/api"
 )
 
-// removals are the backups that this cluster has removed from a place without an entry in the catalog:
-// before an upgrade, or on a peer that is not upgraded yet. Only the event logs tell these from losses.
+// removals holds the backups that this cluster deleted from a target without updating the
+// repository catalog, either before an upgrade or on a peer that is not upgraded yet. Only the
+// event logs distinguish such deletions from data loss.
 type removals struct {
-	// audited is when the catalog last accounted for everything. An earlier removal explains nothing more;
-	// its event names only the second of its backup, which another backup may share.
+	// audited is when the repository catalog was last known to be complete. Earlier events are
+	// ignored: they explain nothing new, and they identify a backup only by its second, which
+	// another backup may share.
 	audited time.Time
-	backups map[string]bool // by guest and time, by record, or by ID
-	last    time.Time       // of the last one whose record was readable
+	backups map[string]bool // keyed by guest and time, record key, or backup ID
+	last    time.Time       // latest deletion of a readable record
 }
 
-// unlistedRemoval matches the events of such removals. Their wording is fixed, because released versions
-// write them.
+// unlistedRemoval matches the events of deletions that bypassed the repository catalog. The wording
+// is fixed, because released versions write these events.
 var unlistedRemoval = regexp.MustCompile(`^(?:the backup of (\S+ of \S+ \S+) is removed from place (\S+)` +
 	`|the damaged record (\S+) is removed from place (\S+)` +
 	`|backup (\S+), which is missing in place (\S+), is given up)(?: by its user)?$`)
 
-// removedText is the event for a backup that is removed with an entry in the catalog. It must not match
-// unlistedRemoval.
+// removedText returns the event text for a deletion that the repository catalog records. The text
+// must not match unlistedRemoval.
 func removedText(t there, by string) string {
 	return fmt.Sprintf("the backup of %s of %s is removed from place %s%s (backup %s, origin %s)", t.Spec.Name, t.Time.Local().Format(time.DateTime), t.place.Name, by, t.ID, t.origin)
 }
 
-// unlistedRemovals reads both nodes' events. A log that cannot be read explains nothing, which errs on
-// the safe side.
+// unlistedRemovals collects the deletions from the event logs of both nodes. An unreadable log
+// explains no missing backup, which errs on the safe side.
 func (b *Backups) unlistedRemovals(ctx context.Context, place string, audited time.Time) removals {
 	found := removals{audited: audited, backups: map[string]bool{}}
 	filters := []api.EventFilter{{}}

@@ -10,7 +10,7 @@ import (
 	"vmctl/node/records"
 )
 
-// RemoveBackup implements api.BackupKeeper. The space comes back with the next prune.
+// RemoveBackup implements api.BackupKeeper. The next prune frees the backup's space.
 func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.BackupRemoveOptions) (api.Backup, error) {
 	if id == "" {
 		return api.Backup{}, api.Errorf(api.Usage, "the backup is missing")
@@ -61,7 +61,7 @@ func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.Backu
 	return found.view(), unlist(b, found, others)
 }
 
-// good are those that no check and no test has found bad.
+// goodBackups returns the backups in list that have failed neither a check nor a restore test.
 func good(b *Backups, list []there) (good []there, err error) {
 	known := map[string][]records.BackupGuest{}
 	for _, t := range list {
@@ -77,7 +77,8 @@ func good(b *Backups, list []there) (good []there, err error) {
 	return good, nil
 }
 
-// unlist has nothing on record say that a backup is there which was removed.
+// forgetBackup removes the Catalog's references to a deleted backup. others are the guest's
+// remaining backups, oldest first.
 func unlist(b *Backups, gone there, others []there) error {
 	rows, err := b.Book.guests(gone.VM)
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// TestRemoveBackup takes out the one that is named, and not the last that works.
+// TestRemoveBackup checks that exactly the named backup is removed, and the last good one only with
+// force.
 func TestRemoveBackup(t *testing.T) {
 	b := newBench(t)
 	for _, name := range []string{"nas", "usb"} {
@@ -60,7 +61,8 @@ func TestRemoveBackup(t *testing.T) {
 	}
 }
 
-// TestDamageIsRemembered by an agent that has started since: the damaged backup is not the one that stays.
+// TestDamageSurvivesRestart checks that a restarted agent does not count a damaged backup as the
+// one to retain.
 func TestDamageIsRemembered(t *testing.T) {
 	b := newBench(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
@@ -81,7 +83,8 @@ func TestDamageIsRemembered(t *testing.T) {
 	}
 }
 
-// TestOnePlaceADirectory: two names for one directory would count and keep each backup twice.
+// TestDuplicateTargetIsRejected checks that one directory cannot have two target names, which would
+// count and retain each backup twice.
 func TestOnePlaceADirectory(t *testing.T) {
 	b, dir := newBench(t), t.TempDir()
 	link := filepath.Join(t.TempDir(), "link")

@@ -15,17 +15,19 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// A protected guest is backed up by the node that has its replica, so that the guest does not notice.
-// Its owner says when, and keeps what is on record; the other node does the work. What it cannot do
-// the owner does.
+// A protected guest is backed up from its replica, so that the running guest is not disturbed. The
+// owner schedules the backup and updates the Catalog, while the peer takes and copies the snapshot.
+// The owner takes over any step that the peer cannot perform.
 
-// behind is how old the last checkpoint of a replica may be that is backed up.
+// maxReplicaAge is the maximum age of the checkpoint from which a replica is backed up.
 const behind = 30 * time.Second
 
-// errApart is for a guest that is not to be backed up by its replica, which needs no word.
+// errReplicaNotApplicable means that the guest's protection, state or options rule out a backup
+// from the replica. This is normal and causes no warning.
 var errApart = errors.New("the guest has no replica with its memory")
 
-// replicaFits says why a guest cannot be backed up by its replica; nil: it can.
+// checkReplicaUsable returns nil if the guest can be backed up from its replica, or else the reason
+// why not.
 func (b *Backups) replicaFits(g *guest.Guest, o api.BackupOptions) error {
 	now := g.Now()
 	switch {
@@ -39,7 +41,7 @@ func (b *Backups) replicaFits(g *guest.Guest, o api.BackupOptions) error {
 	return nil
 }
 
-// takeThere has the other node keep the guest as its replica has it.
+// takeOnPeer asks the peer to take a snapshot from the guest's replica.
 func (b *Backups) takeThere(ctx context.Context, g *guest.Guest, o api.BackupOptions, tell func(api.SnapshotWork)) (one snapshot.Snapshot, err error) {
 	if err := b.replicaFits(g, o); err != nil {
 		return one, err
@@ -58,7 +60,8 @@ func (b *Backups) takeThere(ctx context.Context, g *guest.Guest, o api.BackupOpt
 
 func (b *Backups) peer() api.BackupClient { return api.BackupClient{Client: b.Commands.PeerClient()} }
 
-// KeepReplica implements api.BackupKeeper, for the guest's owner.
+// KeepReplica implements api.BackupKeeper. The guest's owner calls it on the peer, first to
+// snapshot the replica and then, with o.Snapshot set, to copy that snapshot to a target.
 func (b *Backups) KeepReplica(ctx context.Context, name string, o api.ReplicaOptions, tell func(api.ReplicaWork)) (work api.ReplicaWork, err error) {
 	g, err := b.Commands.Guests.Named(name)
 	if err != nil {
@@ -88,15 +91,15 @@ func (b *Backups) KeepReplica(ctx context.Context, name string, o api.ReplicaOpt
 	return work, nil
 }
 
-// bringReplica copies to a place what was kept of a replica here. What is on record of the guest's
-// backups is its owner's to write.
+// copyReplicaSnapshot copies a local snapshot of a replica to a target. It does not update the
+// guest's backup status, which only the owner writes.
 func (b *Backups) bringReplica(ctx context.Context, g *guest.Guest, o api.ReplicaOptions, work api.ReplicaWork, tell func(api.ReplicaWork)) (api.ReplicaWork, error) {
 	lacks := func(what string, err error) (api.ReplicaWork, error) {
 		work.Lacks, work.Reason = what, oneLine(err)
 		return work, nil
 	}
 	place, err := b.Book.place(o.Place)
-	if err != nil { // this node may hear of it in a moment
+	if err != nil { // the target may not have been synced to this node yet
 		return lacks(api.LacksPlace, err)
 	}
 	one, err := b.here(ctx, o.Snapshot)
@@ -126,8 +129,8 @@ func (b *Backups) bringReplica(ctx context.Context, g *guest.Guest, o api.Replic
 	return work, nil
 }
 
-// bringThere has the other node copy what it has kept of a guest. If it cannot reach the place, and
-// this one can, the copy goes through here.
+// copyFromPeer asks the peer to copy its snapshot to the target. If the peer cannot reach the
+// target, this node relays the copy.
 func (b *Backups) bringThere(ctx context.Context, p records.BackupPlace, one Placed, tell func(read int64)) (view api.Backup, err error) {
 	work, err := b.peer().KeepReplica(ctx, one.VM, api.ReplicaOptions{Snapshot: one.ID, Place: p.Name}, func(w api.ReplicaWork) error {
 		tell(w.DoneBytes)

@@ -11,11 +11,11 @@ import (
 	"vmctl/vm"
 )
 
-// TestBackedUpByReplica: a guest that the other node could continue is read there, also one
-// whose output would wait while it is copied here.
+// TestReplicaBackupEligibility checks that a guest that can resume on the peer is backed up from
+// its replica. This includes ft guests, whose output would be buffered during a local snapshot.
 func TestBackedUpByReplica(t *testing.T) {
 	b := newBench(t)
-	b.Commands.Core = lease.NewDecider(b.Commands.DB, slog.New(slog.DiscardHandler)) // it hears nobody
+	b.Commands.Core = lease.NewDecider(b.Commands.DB, slog.New(slog.DiscardHandler)) // has no peer contact
 	for level, apart := range map[string]bool{vm.ProtectRestart: true, vm.ProtectFT: false} {
 		g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web", Protection: vm.Protection{Level: level}})
 		g.Change(func(s *state.State) { s.Machine = &state.Machine{} })

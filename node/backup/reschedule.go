@@ -9,7 +9,7 @@ import (
 	"vmctl/node/records"
 )
 
-// schedules returns the plans that back a guest up by themselves, one for each place at most.
+// scheduledPlans returns the guest's plans that have a schedule, at most one per target.
 func (b *Backups) schedules(vm string) (list []records.BackupPlan, err error) {
 	places, err := b.Book.places()
 	if err != nil {
@@ -27,14 +27,14 @@ func (b *Backups) schedules(vm string) (list []records.BackupPlan, err error) {
 	return list, nil
 }
 
-// reschedule gives a guest that a restore has created the schedule that is stored with its backup, and
-// returns what the user has to know about the guest's future backups. A clone gets no schedule.
+// reschedule applies the plan stored in a backup to a guest that a restore has created, and returns
+// warnings about the guest's future backups. A clone gets no schedule.
 func (b *Backups) reschedule(ctx context.Context, from there, uuid, name string, clone bool) (warnings []string, err error) {
 	if clone && !from.foreign {
 		return nil, nil
 	}
 	foreign := from.foreign || uuid != from.VM
-	if err := b.Book.mark(records.BackupRestoredKey(uuid, foreign)); err != nil || !foreign { // its plans are still on record
+	if err := b.Book.mark(records.BackupRestoredKey(uuid, foreign)); err != nil || !foreign { // a guest from this cluster still has its plans
 		return nil, err
 	}
 	if plans, err := b.schedules(uuid); err != nil || len(plans) > 0 {
@@ -67,7 +67,8 @@ func (b *Backups) reschedule(ctx context.Context, from there, uuid, name string,
 	return []string{text}, nil
 }
 
-// restoredHere reports whether a guest came from another cluster's backup, and whether it has a schedule.
+// foreignRestoreStatus reports whether a guest was restored from another cluster's backup and, if
+// so, whether it has a backup schedule.
 func (b *Backups) restoredHere(vm string) (restored, scheduled bool) {
 	key := records.BackupRestoredKey(vm, true)
 	if marks, err := b.Book.marks(key); err != nil || !marks[key] {

@@ -8,8 +8,9 @@ import (
 	"vmctl/node/api"
 )
 
-// TestResidueWithoutCatalog lacks a record whose blocks the next backup shares but for one. Another cluster
-// cannot tell that from a removal by an older version, so its check only warns. Neither cluster prunes.
+// TestResidueWithoutCatalog loses a record that shares all but one block with the next backup.
+// Another cluster cannot distinguish this from a deletion by an older release, so its check only
+// warns. Neither cluster may prune.
 func TestResidueWithoutCatalog(t *testing.T) {
 	b := newBench(t)
 	dir, disk := b.directory("nas"), noise(1, 1<<20)

@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// RestoreBackup implements api.BackupKeeper. What is here of the backup already is not brought
-// again, also after an attempt that was cut off.
+// RestoreBackup implements api.BackupKeeper. Data that is already on this node, for example from an
+// interrupted attempt, is not transferred again.
 func (b *Backups) RestoreBackup(ctx context.Context, name string, o api.BackupRestoreOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
 	found, warnings, err := b.chooseAndWarn(ctx, name, o)
 	if err != nil {
@@ -23,7 +23,7 @@ func (b *Backups) RestoreBackup(ctx context.Context, name string, o api.BackupRe
 	}
 	creates := o.As != "" || b.Commands.Guests.Get(found.VM) == nil
 	work, err = b.restore(ctx, found, o, tell)
-	// A guest that was created and does not start needs its backups too.
+	// A newly created guest needs its backup schedule even if it failed to start.
 	if g, absent := b.Commands.Guests.Named(cmp.Or(o.As, found.Spec.Name)); creates && absent == nil {
 		more, failed := b.reschedule(ctx, found, g.ID, g.Name(), o.As != "")
 		if warnings = append(warnings, more...); failed != nil {
@@ -80,7 +80,8 @@ func (b *Backups) restore(ctx context.Context, found there, o api.BackupRestoreO
 	return work, nil
 }
 
-// isFree says why the guest of a backup cannot have its name, or a new one. Its copy may take hours.
+// checkRestoreName fails if the restored guest's name is invalid or in use. It runs before the
+// download, which may take hours.
 func (b *Backups) isFree(found there, as string) error {
 	if as != "" {
 		return b.Snapshots.Nameable(as)
@@ -91,8 +92,8 @@ func (b *Backups) isFree(found there, as string) error {
 	return nil
 }
 
-// fetch has a backup be a snapshot of this host. What was here of it before may be damaged, and
-// is mended from the place then.
+// fetch copies a backup into the local snapshot store and verifies it. Local data from before the
+// copy may be damaged, and is then repaired from the target.
 func (b *Backups) fetch(ctx context.Context, found there, tell func(read int64)) (one snapshot.Snapshot, err error) {
 	local, err := b.Snapshots.Local.Shelf(ctx)
 	if err != nil {
@@ -107,10 +108,10 @@ func (b *Backups) fetch(ctx context.Context, found there, tell func(read int64))
 	if err := local.Mend(ctx, found.shelf); err != nil {
 		return one, err
 	}
-	return copyHere(ctx, b, found, local, tell) // again, if it is the record that is damaged
+	return copyHere(ctx, b, found, local, tell) // copy again in case the record was the damaged part
 }
 
-// copyHere brings what this host lacks of a backup.
+// download copies a backup into the local store, unless the store already has the snapshot.
 func copyHere(ctx context.Context, b *Backups, found there, to *snapshot.Shelf, tell func(read int64)) (snapshot.Snapshot, error) {
 	if one, err := b.here(ctx, found.ID); err == nil {
 		return one.Snapshot, nil

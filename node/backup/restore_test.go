@@ -8,8 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestNameIsTriedFirst: a backup may take hours to come here, and a name that cannot be had is no
-// reason to wait for it.
+// TestNameIsCheckedBeforeDownload checks that an invalid name fails before the download, which may
+// take hours.
 func TestNameIsTriedFirst(t *testing.T) {
 	b, other := newBench(t), newBench(t)
 	dir := t.TempDir()

@@ -8,7 +8,8 @@ import (
 	"vmctl/snapshot"
 )
 
-// TestSnapshotOfAnotherPlace is used only if it is what the plan asks for.
+// TestSnapshotReuseAcrossTargets checks that a snapshot taken for another target is reused only if
+// it satisfies the plan.
 func TestSnapshotOfAnotherPlace(t *testing.T) {
 	for _, test := range []struct {
 		state                  string
@@ -19,7 +20,7 @@ func TestSnapshotOfAnotherPlace(t *testing.T) {
 	} {
 		b := newBench(t)
 		g := b.guest("web")
-		g.Protect.Moves.Begin() // no new one can be taken
+		g.Protect.Moves.Begin() // prevents a new snapshot
 		b.snapshot("web", "backup-1", noise(1, 100), func(r *snapshot.Record) { r.RunState, r.Memory = test.state, test.memory })
 		if err := b.begin(t.Context(), "nas", records.BackupPlan{NoMemory: test.noMemory}, g, time.Time{}); (err == nil) != test.used {
 			t.Errorf("%+v: %v", test, err)
@@ -27,7 +28,8 @@ func TestSnapshotOfAnotherPlace(t *testing.T) {
 	}
 }
 
-// TestFrozenIfAskedFor: a snapshot that was frozen serves any plan, another only those that do not ask for it.
+// TestQuiescedSnapshotSatisfiesAnyPlan also checks that an unquiesced snapshot does not satisfy a
+// plan that requires quiescing.
 func TestFrozenIfAskedFor(t *testing.T) {
 	plain, frozen, asks := snapshot.Record{Memory: true}, snapshot.Record{Memory: true, Quiesced: true}, records.BackupPlan{Quiesce: true}
 	if serves(plain, asks) || !serves(frozen, asks) || !serves(frozen, records.BackupPlan{}) {

@@ -12,19 +12,21 @@ import (
 	"vmctl/vm/disk"
 )
 
-// alarmLow comes before backups have no room in a place.
+// alarmTargetLow is the alarm kind raised before a target runs out of space.
 const alarmLow = "backup-place-low"
 
-// roomEvery is the time between two looks at the room that is left in a place.
+// targetSpaceInterval is how often a target's free space is checked.
 const roomEvery = time.Minute
 
-// room is what a place can still take. Of a bucket without a limit nobody knows it.
+// capacity is the free and total space of a target. It is unknown for a bucket without a size
+// limit.
 type room struct {
 	known       bool
 	left, total int64 // bytes
 }
 
-// roomIn says what is left there, by its limit and by its file system.
+// targetCapacity returns the space left in a target, under its size limit or on its file system,
+// whichever is smaller.
 func (b *Backups) roomIn(ctx context.Context, p records.BackupPlace) (r room, err error) {
 	if p.Limit > 0 {
 		place, err := b.opens().place(ctx, p)
@@ -50,21 +52,22 @@ func (b *Backups) roomIn(ctx context.Context, p records.BackupPlace) (r room, er
 	return r, err
 }
 
-// attention has what was seen of a place's room last.
+// spaceCheck holds the result of a target's last free space check and the time of the next.
 type attention struct {
 	next time.Time
 	low  bool
 }
 
-// lookForRoom notes whether a place is about to be full. One that hangs is waited for by nobody else.
+// checkFreeSpace records whether the target is nearly full. It runs in the target's own worker, so
+// a target that hangs blocks nothing else.
 func (a *attendant) lookForRoom(ctx context.Context, place records.BackupPlace, now time.Time) {
 	if now.Before(a.room.next) {
 		return
 	}
 	a.room.next = now.Add(roomEvery)
-	defer a.low.LoadOrStore(place.Name, "") // it was looked at, whatever is seen
+	defer a.low.LoadOrStore(place.Name, "") // mark the target as checked even on failure
 	r, err := a.roomIn(ctx, place)
-	if err != nil || !r.known { // whoever writes there says more of it
+	if err != nil || !r.known { // the next write reports any error
 		return
 	}
 	list, _, err := readable(ctx, a.Backups, place)
@@ -83,7 +86,7 @@ func (a *attendant) lookForRoom(ctx context.Context, place records.BackupPlace, 
 	a.low.Store(place.Name, RoomText(r.left, next))
 }
 
-// lowPlaces says of the places that guests of this node are backed up to which are about to be full.
+// lowSpaceText describes the nearly full targets that this node's guests use, or returns "".
 func (b *Backups) lowPlaces(places []records.BackupPlace, rows []records.BackupGuest) string {
 	why := map[string]string{}
 	for _, p := range places {

@@ -14,8 +14,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestPlaceLow fills a place that has a limit: the alarm comes while the next backup still fits, and
-// ends when there is room again. What is beyond the limit is refused.
+// TestTargetLowAlarm checks that the alarm is raised while the next backup still fits and cleared
+// when the limit is raised, and that writes beyond the limit fail.
 func TestPlaceLow(t *testing.T) {
 	b := newBench(t)
 	options := api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir(), LimitBytes: 10 << 20}

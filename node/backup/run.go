@@ -17,7 +17,7 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// prefix begins the names of the snapshots that backups are made of.
+// backupSnapshotPrefix starts the names of snapshots that are taken for backups.
 const prefix = "backup-"
 
 // Backup implements api.BackupKeeper.
@@ -49,7 +49,7 @@ func (b *Backups) Backup(ctx context.Context, name string, o api.BackupOptions, 
 		now.DoneBytes, now.Progress = read, float64(read)/float64(max(one.Bytes, 1))
 		tell(now)
 	})
-	if err != nil && ctx.Err() != nil && b.runs() { // its user does not want it any more
+	if err != nil && ctx.Err() != nil && b.runs() { // cancelled by the user: drop the pending copy
 		return work, errors.Join(err, b.Book.note(g.ID, place.Name, func(r *records.BackupGuest) { r.Waiting, r.Failure, r.Full = "", "", false }))
 	}
 	if err != nil {
@@ -59,14 +59,15 @@ func (b *Backups) Backup(ctx context.Context, name string, o api.BackupOptions, 
 	return work, nil
 }
 
-// later is why a backup is not in its place yet, with what to do about it, and where it is meanwhile.
+// withPendingHint adds to err the hint that the named snapshot is retained and will be copied
+// later.
 func later(err error, kept string) error {
 	said := *api.AsError(err)
 	said.Hint = strings.TrimSpace(fmt.Sprintf("%s The guest is kept as snapshot %s, which is copied when the place can be used again. See `vmctl backup place ls`.", said.Hint, kept))
 	return &said
 }
 
-// take keeps the guest: on the other node if that can be done without the guest's notice, else here.
+// take snapshots the guest from its replica on the peer if possible, and otherwise on this node.
 func (b *Backups) take(ctx context.Context, g *guest.Guest, o api.BackupOptions, tell func(api.SnapshotWork)) (one snapshot.Snapshot, warnings []string, err error) {
 	one, apart := b.takeThere(ctx, g, o, tell)
 	if apart == nil || ctx.Err() != nil {
@@ -81,13 +82,13 @@ func (b *Backups) take(ctx context.Context, g *guest.Guest, o api.BackupOptions,
 	return one, warnings, err
 }
 
-// takeHere keeps the guest on this host.
+// takeLocal snapshots the guest on this node.
 func (b *Backups) takeHere(ctx context.Context, g *guest.Guest, o api.BackupOptions, tell func(api.SnapshotWork)) (one snapshot.Snapshot, warnings []string, err error) {
 	shelf, err := b.Snapshots.Local.Shelf(ctx)
 	if err != nil {
 		return one, nil, err
 	}
-	list, _ := shelf.List(ctx) // one that cannot be read has no name
+	list, _ := shelf.List(ctx) // unreadable records have no name to collide with
 	name := snapshot.NewName(prefix, time.Now(), func(name string) bool {
 		return slices.ContainsFunc(list, func(s snapshot.Snapshot) bool { return s.VM == g.ID && s.Name == name })
 	})
@@ -100,7 +101,7 @@ func (b *Backups) takeHere(ctx context.Context, g *guest.Guest, o api.BackupOpti
 	return made.Snapshot, taken.Warnings, err
 }
 
-// find finds a snapshot, on this host if it is there.
+// findSnapshot returns the snapshot with the given ID from either node, preferring the local copy.
 func (b *Backups) find(ctx context.Context, id string) (one Placed, err error) {
 	if one, err = b.here(ctx, id); !errors.Is(err, errGone) {
 		return one, err
@@ -112,7 +113,7 @@ func (b *Backups) find(ctx context.Context, id string) (one Placed, err error) {
 	return one, errors.Join(err, errGone)
 }
 
-// here finds a snapshot of this host.
+// findLocalSnapshot returns the snapshot with the given ID from this node.
 func (b *Backups) here(ctx context.Context, id string) (one Placed, err error) {
 	shelf, err := b.Snapshots.Local.Shelf(ctx)
 	if err != nil {
@@ -125,11 +126,11 @@ func (b *Backups) here(ctx context.Context, id string) (one Placed, err error) {
 	return one, errors.Join(err, errGone)
 }
 
-// errGone: neither host has the snapshot that is to be copied.
+// errSnapshotGone means that the snapshot to be copied was not found.
 var errGone = errors.New("the snapshot that was to be copied is not there any more")
 
-// owe puts on record that a snapshot is to be copied. An older one that waits is left out, and
-// removed: a place that is away for long costs no more room each day.
+// queueCopy records a snapshot as pending for a target. It replaces and deletes an older pending
+// snapshot, so that a long outage of the target does not use more local space every day.
 func (b *Backups) owe(ctx context.Context, vm, place string, one snapshot.Snapshot) error {
 	err := b.Book.note(vm, place, func(r *records.BackupGuest) {
 		if r.Waiting == "" {
@@ -143,7 +144,8 @@ func (b *Backups) owe(ctx context.Context, vm, place string, one snapshot.Snapsh
 	return err
 }
 
-// bring copies a snapshot to a place, unless it is there.
+// copyAndRecord copies a snapshot from either node to a target, unless the target already has it,
+// and records the outcome in the Catalog.
 func (b *Backups) bring(ctx context.Context, p records.BackupPlace, one snapshot.Snapshot, tell func(read int64)) (view api.Backup, err error) {
 	from, err := b.find(ctx, one.ID)
 	switch {
@@ -209,9 +211,9 @@ func (b *Backups) copy(ctx context.Context, p records.BackupPlace, one Placed, t
 	return there{Snapshot: kept, place: p, shelf: to, provenance: source, origin: source.Origin}, err
 }
 
-// tidy removes snapshots of the guest that were taken for backups and are of no use: all but
-// the newest, which makes the next one small, and those that wait for a place. One that its user
-// has taken is his, whatever its name.
+// removeStaleSnapshots deletes the guest's backup snapshots, except those pending for a target and
+// the newest, which is the base of the next incremental backup. Snapshots that the user took are
+// never deleted, whatever their names.
 func (b *Backups) tidy(ctx context.Context, vm string) {
 	shelf, err := b.Snapshots.Local.Shelf(ctx)
 	if err != nil {
@@ -224,7 +226,7 @@ func (b *Backups) tidy(ctx context.Context, vm string) {
 	}
 	mine := slices.DeleteFunc(all, func(s snapshot.Snapshot) bool { return s.VM != vm || !s.Backup })
 	newest := len(mine) - 1
-	for newest > 0 && isAhead(mine[newest].Time, time.Now()) { // else one that was just made would go for it
+	for newest > 0 && isAhead(mine[newest].Time, time.Now()) { // a future-dated snapshot must not displace the latest one
 		newest--
 	}
 	for i, one := range mine {

@@ -20,18 +20,19 @@ import (
 	"vmctl/vm"
 )
 
-// Snapshots keeps guests of this host as they were.
+// Snapshots takes, restores and clones snapshots of this node's guests. It implements
+// api.Snapshotter.
 type Snapshots struct {
 	Commands service.Beside
 	Local    *snapshot.Local
-	QEMU     string // version, for people
+	QEMU     string // QEMU version, for display
 	Peer     *Peer
 	Alarms   *events.Alarms
 
-	low     bool        // there will soon be no room for more; Keep's
-	clock   even        // Keep's
-	unused  atomic.Bool // there may be space that no snapshot needs
-	sharing sync.Mutex  // held while the other node is given copies
+	low     bool        // low-space alarm state; used only by Run
+	clock   even        // used only by Run
+	unused  atomic.Bool // the store may hold unreferenced data
+	sharing sync.Mutex  // held during syncToPeer
 }
 
 // Snapshots implements api.Snapshotter.
@@ -111,7 +112,7 @@ func (s *Snapshots) RemoveSnapshot(ctx context.Context, vmName, name string) err
 	return nil
 }
 
-// snapshotError says what was attempted.
+// snapshotError converts err into an API error that names the attempted operation.
 func snapshotError(what string, err error) error {
 	var said *api.Error
 	switch {
@@ -125,7 +126,8 @@ func snapshotError(what string, err error) error {
 	return api.Errorf(api.Failed, "%s: %v", what, err)
 }
 
-// Nameable says why no new guest can have a name, before anything is copied for it.
+// CheckNewName fails if name is invalid or in use by a guest. Call it before copying data for a new
+// guest.
 func (s *Snapshots) Nameable(name string) error {
 	if err := vm.CheckName(name); err != nil {
 		return api.Errorf(api.Usage, "%v", err)
@@ -136,8 +138,8 @@ func (s *Snapshots) Nameable(name string) error {
 	return nil
 }
 
-// NotStarted is why a guest does not run that was just made or restored. Its user has to hear that
-// it is there, and needs no second copy.
+// notStartedError wraps the start error of a guest that was just created or restored. The message
+// says that the guest exists, so that the user does not create a second copy.
 func NotStarted(name string, err error) error {
 	said := *api.AsError(err)
 	said.Message = fmt.Sprintf("%s is here, with its disks, but does not run: %s", name, said.Message)
@@ -145,7 +147,8 @@ func NotStarted(name string, err error) error {
 	return &said
 }
 
-// expiresAt is when a snapshot of this time goes; zero: never.
+// expiresAt returns the expiry time of a snapshot taken at the given time, or the zero time if it
+// never expires.
 func expiresAt(at time.Time, after time.Duration) time.Time {
 	if after <= 0 {
 		return time.Time{}

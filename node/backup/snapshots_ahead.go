@@ -12,10 +12,11 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Ahead makes a guest of a snapshot in any place, whose disks are still there: they read what
-// nobody has written from vm.Layout.Backing, where somebody has to serve them by their names.
-// Until all of it is here the guest has no protection. old: it is the guest of the snapshot, with
-// its UUID and addresses, as by Revive.
+// CreateForInstantRestore creates a guest from a snapshot in any store without copying its disks.
+// The disks are qcow2 overlays that read unwritten blocks from the NBD socket vm.Layout.Backing,
+// where the caller must export each disk under its name. The guest is unprotected until streaming
+// completes. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as in
+// Recreate.
 func (s *Snapshots) Ahead(ctx context.Context, one snapshot.Snapshot, shelf *snapshot.Shelf, name string, old, force bool) (v api.VM, err error) {
 	if err := one.Whole(); err != nil {
 		return v, err
@@ -66,7 +67,7 @@ func (s *Snapshots) Ahead(ctx context.Context, one snapshot.Snapshot, shelf *sna
 			for _, hole := range holes {
 				parts = append(parts, [2]int64{hole.Start, hole.End - hole.Start})
 			}
-			if err := tool.Empty(ctx, path, parts); err != nil { // then they are brought as what is not empty
+			if err := tool.Empty(ctx, path, parts); err != nil { // the holes are then streamed like data
 				s.Commands.Log.Info("a disk that is filled from a backup does not say what is empty", "disk", path, "reason", err)
 			}
 		}

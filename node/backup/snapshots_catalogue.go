@@ -14,30 +14,30 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// kept is a snapshot, and where it is.
+// storedSnapshot is a snapshot together with the nodes that hold it.
 type kept struct {
 	snapshot.Snapshot
-	shelf *snapshot.Shelf // this node's, if it is there
+	shelf *snapshot.Shelf // the local store if it has a copy, otherwise the peer's
 	nodes []string
 }
 
 func (k kept) isOn(node string) bool { return slices.Contains(k.nodes, node) }
 
-// Peer is the other node, as far as its snapshots are concerned.
+// Peer gives access to the other node's snapshot store.
 type Peer struct {
-	// Name is empty if there is none that answers and keeps snapshots.
+	// Name returns the peer's name, or "" if there is no reachable peer that supports snapshots.
 	Name      func() string
-	Transport http.RoundTripper // to its snapshots
+	Transport http.RoundTripper // connects to the peer's snapshot store
 
 	mu    sync.Mutex
 	of    string
-	shelf *snapshot.Shelf // opened before
+	shelf *snapshot.Shelf // cached by open
 }
 
-// errAlone: there is no other node that keeps snapshots, or it does not answer.
+// errNoPeer means that there is no reachable peer that supports snapshots.
 var errAlone = errors.New("the other node does not answer")
 
-// open gives the other node's snapshots.
+// open returns the peer's snapshot store and the peer's name.
 func (p *Peer) open(ctx context.Context) (*snapshot.Shelf, string, error) {
 	name := p.Name()
 	if name == "" {
@@ -56,10 +56,10 @@ func (p *Peer) open(ctx context.Context) (*snapshot.Shelf, string, error) {
 	return p.shelf, name, nil
 }
 
-// peerBound is how long a list waits for the other node.
+// peerListTimeout limits how long a listing waits for the peer.
 const peerBound = 3 * time.Second
 
-// here gives the snapshots of this node; those that cannot be read are told of in the log.
+// listLocal returns this node's store and its snapshots. Unreadable records are logged and skipped.
 func (s *Snapshots) here(ctx context.Context) (*snapshot.Shelf, []kept, error) {
 	shelf, err := s.Local.Shelf(ctx)
 	if err != nil {
@@ -79,8 +79,8 @@ func (s *Snapshots) here(ctx context.Context) (*snapshot.Shelf, []kept, error) {
 	return shelf, all, nil
 }
 
-// list gives the snapshots of both nodes, the oldest first. Without the other node those of
-// this one are all.
+// list returns the snapshots of both nodes, oldest first. If the peer is unreachable, list returns
+// only the local snapshots.
 func (s *Snapshots) list(ctx context.Context) ([]kept, error) {
 	_, all, err := s.here(ctx)
 	if err != nil {
@@ -112,15 +112,15 @@ func (s *Snapshots) list(ctx context.Context) ([]kept, error) {
 	return all, nil
 }
 
-// Placed is a snapshot of either node.
+// LocatedSnapshot is a snapshot on either node, with the store from which it can be read.
 type Placed struct {
 	snapshot.Snapshot
-	Shelf *snapshot.Shelf // this node's if it is Here
+	Shelf *snapshot.Shelf // this node's store if Local is set, otherwise the peer's
 	Here  bool
 }
 
-// Everywhere gives the snapshots of both nodes, the oldest first; those of the other one only if that
-// answers.
+// ListAll returns the snapshots of both nodes, oldest first. The peer's snapshots are omitted if
+// the peer is unreachable.
 func (s *Snapshots) Everywhere(ctx context.Context) (all []Placed, err error) {
 	list, err := s.list(ctx)
 	for _, one := range list {
@@ -133,7 +133,7 @@ func ofGuest(all []kept, uuid string) []kept {
 	return slices.DeleteFunc(slices.Clone(all), func(k kept) bool { return k.VM != uuid })
 }
 
-// of gives the snapshots of a guest, also of one that was removed.
+// listForGuest returns the snapshots of a guest, which may have been deleted.
 func (s *Snapshots) of(ctx context.Context, name string) ([]kept, error) {
 	all, err := s.list(ctx)
 	if err != nil {
@@ -159,7 +159,7 @@ func (s *Snapshots) of(ctx context.Context, name string) ([]kept, error) {
 	return nil, api.Errorf(api.Conflict, "several removed guests were named %q", name).WithHint("Use a UUID: `vmctl snapshot ls --output json` has them.")
 }
 
-// named finds a snapshot of a guest by its name or ID.
+// find returns the guest's snapshot with the given name or ID.
 func (s *Snapshots) named(ctx context.Context, vmName, name string) (one kept, err error) {
 	list, err := s.of(ctx, vmName)
 	if err != nil {
@@ -170,7 +170,7 @@ func (s *Snapshots) named(ctx context.Context, vmName, name string) (one kept, e
 		return list[i], nil
 	}
 	none := api.Errorf(api.NotFound, "%s has no snapshot %q", vmName, name)
-	_, all, _ := s.here(ctx) // for the hint alone
+	_, all, _ := s.here(ctx) // only needed for the hint
 	if i := slices.IndexFunc(all, func(k kept) bool { return k.Spec.Name == vmName && k.Name == name }); i >= 0 {
 		return one, none.WithHint("A removed guest of that name has one: give its UUID, %s, in place of the name.", all[i].VM)
 	}
@@ -180,7 +180,7 @@ func (s *Snapshots) named(ctx context.Context, vmName, name string) (one kept, e
 	return one, none.WithHint("`vmctl snapshot ls %s` lists them.", vmName)
 }
 
-// fetch has a snapshot be on this node, too.
+// fetch copies a snapshot from the peer, unless this node already has it.
 func (s *Snapshots) fetch(ctx context.Context, one kept) (kept, error) {
 	if one.isOn(s.Commands.Node) {
 		return one, nil

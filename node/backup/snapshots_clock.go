@@ -3,21 +3,23 @@ package backup
 import "time"
 
 const (
-	// leap is how far a clock moves at least that was set.
+	// clockStepThreshold is the shift of the wall clock against uptime beyond which the clock
+	// counts as stepped.
 	leap = time.Minute
-	// trusted is how long a clock has to go evenly until it is believed.
+	// clockSettleTime is how long the wall clock must run without a step before it is trusted.
 	trusted = time.Hour
 )
 
-// even knows since when the clock of this host has gone evenly. One that was set may be wrong: a host
-// without a battery has any time until its network is up. The zero value is ready.
+// clockMonitor detects steps of the wall clock, so that a wrong clock does not expire snapshots. A
+// host without an RTC battery can have any time until its network is up. The zero value is ready to
+// use.
 type even struct {
 	known bool
-	boot  time.Time     // when the host was booted, by the clock as it was seen last
-	since time.Duration // after that: the clock was set
+	boot  time.Time     // boot time according to the latest observation
+	since time.Duration // uptime at the last clock step
 }
 
-// see takes in what the clock shows so long after the boot.
+// observe records the wall clock reading at the given uptime.
 func (e *even) see(now time.Time, up time.Duration) {
 	boot := now.Round(0).Add(-up)
 	if moved := boot.Sub(e.boot).Abs(); e.known && moved > leap {
@@ -26,8 +28,8 @@ func (e *even) see(now time.Time, up time.Duration) {
 	e.known, e.boot = true, boot
 }
 
-// over says whether something of a time is over that ends at another one. A clock that was just set is
-// believed of what began after that.
+// hasExpired reports whether the period from start to expiry is over. A recently stepped clock is
+// trusted only for periods that started after the step.
 func (e *even) over(began, ends, now time.Time, up time.Duration) bool {
 	return !now.Before(ends) && (up-e.since >= trusted || !began.Before(e.boot.Add(e.since)))
 }

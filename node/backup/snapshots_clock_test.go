@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TestClockThatWasSet: a clock that leaps ahead for some minutes ends nothing that was to stay.
+// TestClockStep checks that a clock that jumps ahead for a few minutes expires nothing early.
 func TestClockThatWasSet(t *testing.T) {
 	boot := time.Date(2026, 12, 24, 8, 0, 0, 0, time.UTC)
 	const years = 4 * 365 * 24 * time.Hour
@@ -31,7 +31,7 @@ func TestClockThatWasSet(t *testing.T) {
 			t.Errorf("%s: over %t", step.what, over)
 		}
 	}
-	var booted even // with any time, before its network is up
+	var booted even // the clock is arbitrary until the network is up
 	now := boot.Add(years)
 	booted.see(now, time.Minute)
 	if booted.over(taken, ends, now, time.Minute) {

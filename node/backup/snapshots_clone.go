@@ -32,7 +32,7 @@ func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, opti
 		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, name).WithHint("Leave --memory out: then the new guest boots.")
 	}
 	work = api.SnapshotWork{VM: options.Name, Snapshot: one.Name, Phase: api.SnapshotRestoring}
-	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // what a killed agent leaves of it, the next one removes
+	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // Sweep removes it if the agent is killed
 	if err != nil {
 		return work, err
 	}
@@ -77,7 +77,7 @@ func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, opti
 	return work, nil
 }
 
-// revive has a new guest, which has the disks of a snapshot, go on from its memory.
+// resumeClone starts a clone, which already has the snapshot's disks, from the snapshot's memory.
 func (s *Snapshots) revive(ctx context.Context, uuid string, one kept) error {
 	g, err := s.Commands.Own(uuid)
 	if err != nil {
@@ -99,13 +99,15 @@ func (s *Snapshots) revive(ctx context.Context, uuid string, one kept) error {
 	return s.Commands.Run(ctx, g, false)
 }
 
-// mostBoot is the most that a kernel or an initrd has, in bytes.
+// maxBootFileSize is the maximum size of a kernel or initrd in bytes.
 const mostBoot = 2 << 30
 
-// clonePrefix begins the names of directories that have the boot files of clones in the making.
+// clonePrefix starts the names of the temporary directories that hold boot files while a clone is
+// created.
 const clonePrefix = "clone-"
 
-// Sweep removes what an earlier agent has left of them. None may be made meanwhile.
+// Sweep removes the temporary clone and import directories that a previous agent left in stateDir.
+// No clone or import may run concurrently.
 func Sweep(stateDir string) error {
 	left, err := filepath.Glob(filepath.Join(stateDir, clonePrefix+"*"))
 	for _, dir := range left {
@@ -114,18 +116,18 @@ func Sweep(stateDir string) error {
 	return err
 }
 
-// cloned is the spec of a new guest with the hardware of a snapshot, whose boot files are
-// written to dir.
+// cloneSpec returns the spec of a new guest with the snapshot's hardware, and writes the snapshot's
+// boot files to dir.
 func cloned(ctx context.Context, one kept, name, dir string) (vm.Spec, error) {
 	spec := one.Spec
 	spec.Name, spec.UUID, spec.Recovery.Home, spec.CloudInit = name, "", "", one.Spec.CloudInit.ForAnother()
 	spec.Disks, spec.NICs = nil, append([]vm.NIC{}, one.Spec.NICs...)
-	spec.CDROMs = vm.Empty(spec.CDROMs) // no snapshot has a CD
+	spec.CDROMs = vm.Empty(spec.CDROMs) // snapshots do not include CD images
 	for i := range spec.NICs {
 		spec.NICs[i].MAC = ""
 	}
 	for i, d := range one.Disks {
-		own := one.Spec.Disks[i] // its place in the machine stays, or no state would load
+		own := one.Spec.Disks[i] // keep the device address, or the saved state would not load
 		own.Name, own.Size, own.Format, own.Path, own.Image = d.Name, vm.Size(d.Size), vm.FormatRaw, "", ""
 		spec.Disks = append(spec.Disks, own)
 	}

@@ -10,7 +10,7 @@ import (
 	"vmctl/snapshot"
 )
 
-// damagedRecords gives the keys of this node's records that cannot be read.
+// damagedRecords returns the local store and the keys of its unreadable records.
 func damagedRecords(ctx context.Context, s *Snapshots) (*snapshot.Shelf, []string, error) {
 	shelf, err := s.Local.Shelf(ctx)
 	if err != nil {
@@ -23,12 +23,14 @@ func damagedRecords(ctx context.Context, s *Snapshots) (*snapshot.Shelf, []strin
 	return shelf, nil, err
 }
 
-// damagedText says what such a record costs, and how it goes. Any word does for its guest, which is not known.
+// damagedText explains the effect of an unreadable record and how to remove it. The record's guest
+// is unknown, so "damaged" in the command is only a placeholder.
 func damagedText(node, key string) string {
 	return fmt.Sprintf("node %s cannot read the record of a snapshot, and frees no space until that is mended: `vmctl snapshot rm damaged %s` on that node removes it", node, key)
 }
 
-// snapshotsRemoveDamaged removes a record that cannot be read. If key is of none, the error is otherwise.
+// removeDamagedSnapshot removes the unreadable record with the given key. It returns fallback if
+// key does not name an unreadable record.
 func snapshotsRemoveDamaged(ctx context.Context, s *Snapshots, key string, otherwise error) error {
 	shelf, keys, err := damagedRecords(ctx, s)
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 
 const damagedKey = "7e69a2e04f052b3282edf7eec624c546"
 
-// withDamage is a node with a damaged record, and the snapshot "good" of web.
+// withDamage returns a node with one unreadable record and the snapshot "good" of guest web.
 func withDamage(t *testing.T) (s *Snapshots, goodKey string) {
 	t.Helper()
 	must := func(err error) {
@@ -49,7 +49,8 @@ func withDamage(t *testing.T) (s *Snapshots, goodKey string) {
 	return s, good.ID
 }
 
-// TestRemoveDamagedRecord: verify names it, rm takes that name and no good one's, and pruning goes on.
+// TestRemoveDamagedRecord checks that verify names the record, that rm accepts its key but not a
+// good record's key, and that pruning then works again.
 func TestRemoveDamagedRecord(t *testing.T) {
 	s, good := withDamage(t)
 	if err := s.prune(t.Context()); len(snapshot.Unreadable(err)) != 1 {
@@ -70,7 +71,8 @@ func TestRemoveDamagedRecord(t *testing.T) {
 	}
 }
 
-// TestShareBesideDamagedRecord: one on the other node does not hold up the rest there.
+// TestPeerSyncWithDamagedRecord checks that an unreadable record on the peer does not block the
+// removal of other copies.
 func TestShareBesideDamagedRecord(t *testing.T) {
 	s, _ := withDamage(t)
 	other, _ := withDamage(t)

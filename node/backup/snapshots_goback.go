@@ -12,8 +12,9 @@ import (
 	"vmctl/node/state"
 )
 
-// GoBack has a guest that has crashed go on from its newest snapshot with memory, which has to be
-// older than before if that is not zero. What it was at its end is kept. If that fails, it boots.
+// RollBackAfterCrash resumes a crashed guest from its newest snapshot with memory. If before is not
+// zero, the snapshot must be older than before. The crashed state is saved as a snapshot first. If
+// the rollback fails, the guest boots instead.
 func (s *Snapshots) GoBack(ctx context.Context, uuid string, before time.Time) {
 	g := s.Commands.Guests.Get(uuid)
 	if g == nil {
@@ -29,8 +30,9 @@ func (s *Snapshots) GoBack(ctx context.Context, uuid string, before time.Time) {
 	}
 }
 
-// newest is the ID of a guest's last snapshot that has its memory, and was not taken of what
-// a restore has replaced. from are those that the guest went on from.
+// rollbackSnapshot returns the ID of the guest's newest snapshot with memory, skipping those whose
+// state a restore has discarded. ancestors lists the snapshots from which the guest's current state
+// descends.
 func (s *Snapshots) newest(ctx context.Context, uuid string, from []string, before time.Time) (string, error) {
 	list, err := s.of(ctx, uuid)
 	if err != nil {
@@ -45,11 +47,12 @@ func (s *Snapshots) newest(ctx context.Context, uuid string, from []string, befo
 	return "", api.Errorf(api.NotFound, "there is none with its memory")
 }
 
-// byRestore matches the names of the snapshots that a restore takes by itself.
+// preRestoreNamePattern matches the names of the snapshots that a restore takes automatically.
 var byRestore = regexp.MustCompile(`^before-restore-\d{8}-\d{6}(-\d+)?$`)
 
-// undone are the IDs of the snapshots that restores have taken, and of those that led there and not
-// to the guest as it is. One that from merely lacks counts: from may be behind after a failover.
+// abandonedSnapshots returns the IDs of the automatic pre-restore snapshots, and of their ancestors
+// that are not also ancestors of the guest. Absence from ancestors alone does not abandon a
+// snapshot, because that list may be stale after a failover.
 func undone(list []kept, from []string) map[string]bool {
 	ids := map[string]bool{}
 	for _, one := range list {

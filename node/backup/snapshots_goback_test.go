@@ -11,7 +11,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// TestCrashAfterARestore does not lead to what the restore has undone.
+// TestCrashAfterRestore checks that a rollback does not return to a state that a restore has
+// discarded.
 func TestCrashAfterARestore(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

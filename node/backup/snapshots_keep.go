@@ -12,13 +12,13 @@ import (
 	"vmctl/vm/guard"
 )
 
-// snapshotsKeepEvery is how often it is looked for snapshots whose time is over.
+// maintenanceInterval is the time between two rounds of snapshot maintenance.
 const snapshotsKeepEvery = 10 * time.Second
 
-// Keep removes snapshots whose time is over, and gives back the space that nobody needs, until
-// ctx ends.
+// Run maintains the local snapshot store until ctx is cancelled. It deletes expired snapshots,
+// updates the low-space alarm, syncs copies to the peer and frees unreferenced data.
 func (s *Snapshots) Keep(ctx context.Context) {
-	s.unused.Store(true) // an earlier agent may have ended in the middle of one
+	s.unused.Store(true) // a previous agent may have died while writing a snapshot
 	task.Every(ctx, snapshotsKeepEvery, func() {
 		if !s.Local.There() {
 			return
@@ -41,7 +41,7 @@ func (s *Snapshots) Keep(ctx context.Context) {
 	})
 }
 
-// expire removes what is here and over. The other node does the same.
+// expire deletes this node's expired snapshots. The peer expires its own copies.
 func (s *Snapshots) expire(ctx context.Context) error {
 	_, list, err := s.here(ctx)
 	if err != nil {
@@ -62,7 +62,7 @@ func (s *Snapshots) expire(ctx context.Context) error {
 	return nil
 }
 
-// inUse says whether a guest is going back to a snapshot.
+// isInUse reports whether a guest is being restored from the snapshot.
 func (s *Snapshots) inUse(one kept) bool {
 	g := s.Commands.Guests.Get(one.VM)
 	if g == nil {

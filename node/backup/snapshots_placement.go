@@ -15,18 +15,18 @@ import (
 	"vmctl/vm/disk"
 )
 
-// placement says where the disks of a restore go. A disk that the guest still has keeps its
-// directory and format. Outside the guest's directory it also keeps its file name: a staged
-// file is renamed over it when the guest has been stopped.
+// placement holds the destination files of a restore. A disk that the guest still has keeps its
+// directory and format. A disk outside the guest's directory also keeps its file name: a staged
+// file is renamed over it once the guest is stopped.
 type placement struct {
-	plan     records.Restore     // Spec, Disks, Staged and Old
-	raw      []records.MovedDisk // the files that the snapshot is written to
-	complete []vm.DiskFile       // what they become before the guest is stopped
-	retain   []string            // user's files whose old content has to stay
+	plan     records.Restore     // only Spec, Disks, Staged and Old are set
+	raw      []records.MovedDisk // raw files that the snapshot is written to
+	complete []vm.DiskFile       // the same files after format conversion
+	retain   []string            // user files whose old content must be preserved
 	warnings []string
 }
 
-// place decides where the disks of a snapshot go.
+// planPlacement decides where the disks of a snapshot are restored.
 func place(g *guest.Guest, one snapshot.Snapshot) (p placement, err error) {
 	now := g.Spec()
 	p.plan.Spec = restored(now, one.Spec)
@@ -52,7 +52,7 @@ func place(g *guest.Guest, one snapshot.Snapshot) (p placement, err error) {
 			p.plan.Staged = append(p.plan.Staged, records.StagedDisk{From: written.Path, To: target})
 		}
 		switch {
-		case then.Path != "" && (at < 0 || now.Disks[at].Path == ""): // the user has taken that file back since
+		case then.Path != "" && (at < 0 || now.Disks[at].Path == ""): // the user has since detached that file
 			p.warnings = append(p.warnings, fmt.Sprintf("disk %s is restored to %s; %s is no longer a disk of the guest, and stays as it is", d.Name, final.Path, then.Path))
 			then.Path, then.Size, then.Format = "", vm.Size(d.Size), final.Format
 		case then.Path == final.Path:
@@ -83,7 +83,7 @@ func place(g *guest.Guest, one snapshot.Snapshot) (p placement, err error) {
 	return p, nil
 }
 
-// unusedPath is vm.NewDiskPath, but also avoids the paths that other disks are about to get.
+// unusedPath is like vm.NewDiskPath, but also avoids the paths already planned for other disks.
 func (p placement) unusedPath(dir, name, format string) string {
 	for ; ; name += "-2" {
 		path := vm.NewDiskPath(dir, name, format)
@@ -93,7 +93,7 @@ func (p placement) unusedPath(dir, name, format string) string {
 	}
 }
 
-// paths lists the files that the restore creates.
+// paths returns the files that the restore creates.
 func (p placement) paths() (paths []string) {
 	for i, raw := range p.raw {
 		if paths = append(paths, raw.Path); raw.Path != p.complete[i].Path {
@@ -103,7 +103,7 @@ func (p placement) paths() (paths []string) {
 	return paths
 }
 
-// directories lists one directory for each file system that the restore writes to.
+// directories returns one directory for each file system that the restore writes to.
 func (p placement) directories() []string {
 	var dirs []string
 	for _, raw := range p.raw {
@@ -112,7 +112,8 @@ func (p placement) directories() []string {
 	return disk.PerFileSystem(dirs)
 }
 
-// needs returns how many bytes the restore writes at most to the file system of dir.
+// spaceNeeded returns an upper bound on the bytes that the restore writes to the file system of
+// dir.
 func (p placement) needs(dir string, one snapshot.Snapshot) int64 {
 	var size int64
 	copies := int64(1)
@@ -127,7 +128,8 @@ func (p placement) needs(dir string, one snapshot.Snapshot) int64 {
 	return copies * min(size, one.Bytes)
 }
 
-// finish converts the raw files to their formats, and prepares them to replace the present ones.
+// finish converts the raw files to their final formats, and prepares them to replace the current
+// files.
 func (p *placement) finish(ctx context.Context, tool disk.Tool) error {
 	for i, raw := range p.raw {
 		if to := p.complete[i]; to.Path != raw.Path {
@@ -152,7 +154,8 @@ func (p *placement) finish(ctx context.Context, tool disk.Tool) error {
 	return nil
 }
 
-// notInUserFiles warns that a guest which is made anew from a snapshot does not use its path= files.
+// userFileWarnings warns that a guest recreated from a snapshot does not use its former path=
+// files.
 func notInUserFiles(spec vm.Spec) (warnings []string) {
 	for _, d := range spec.Disks {
 		if d.Path != "" {

@@ -12,12 +12,13 @@ import (
 	"vmctl/vm"
 )
 
-// A user's file that counted as a moved disk would be deleted with the guest.
+// TestConvertedUserFileStaysUserOwned checks that a converted path= file is not recorded as a
+// relocated disk, which would be deleted with the guest.
 func TestConvertedUserFileStaysTheUsers(t *testing.T) {
 	d := vm.Disk{Name: "data", Path: filepath.Join(t.TempDir(), "data.img"), Format: vm.FormatQcow2}
 	on := statetest.New(t, "a")
 	on.Want(d)
-	d.Format = vm.FormatRaw // when the snapshot was taken
+	d.Format = vm.FormatRaw // the format when the snapshot was taken
 	var one snapshot.Snapshot
 	one.Spec.Disks, one.Disks = []vm.Disk{d}, slices.Grow(one.Disks, 1)[:1]
 	one.Disks[0].Name = d.Name

@@ -16,8 +16,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// KeepReplica keeps another node's guest as its replica here has it: the guest does not notice. An
-// instant before after, by the owner's clock, will not do.
+// SnapshotReplica takes a snapshot of the peer's guest from the local replica, without disturbing
+// the guest. The checkpoint used must not be older than after, by the owner's clock.
 func (s *Snapshots) KeepReplica(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, after time.Time, tell func(read int64)) (snapshot.Snapshot, error) {
 	shelf, err := s.Local.Shelf(ctx)
 	if err != nil {
@@ -51,7 +51,7 @@ func (s *Snapshots) keepSeen(ctx context.Context, g *guest.Guest, options api.Sn
 			ID: l.ID, VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: g.Now().Record.Snapshots,
 			Spec: spec, QEMU: s.QEMU, RunState: seen.RunState, Time: time.Unix(0, seen.Time), Memory: l.Memory, Replica: true, Backup: options.Backup,
 		},
-		Boot: bootFiles(g.Layout, spec), Same: func() error { return nil }, // a view says so itself
+		Boot: bootFiles(g.Layout, spec), Same: func() error { return nil }, // the replica's view reports its own invalidation
 		Plain: func(disk int) snapshot.Plain { return seen.Disks[disk] },
 		Changed: func(_ context.Context, disk int, id string) (repository.Extents, error) {
 			return changed(&seen, disk, id)
@@ -73,7 +73,7 @@ func (s *Snapshots) keepSeen(ctx context.Context, g *guest.Guest, options api.Sn
 	return made, nil
 }
 
-// errUnknown: nobody knows what has changed since a snapshot.
+// errChangesUnknown means that the changes since a snapshot were not tracked.
 var errUnknown = errors.New("it is not known what has changed")
 
 func changed(seen *checkpoint.Seen, disk int, id string) (repository.Extents, error) {

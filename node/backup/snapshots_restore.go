@@ -44,7 +44,7 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 		return work, api.Errorf(api.Conflict, "restore %s: snapshot %s was taken with vhost-net, which protection ft rules out", g.Name(), one.Name).
 			WithHint("Nothing was changed. Set --protection resume first, or restore only the disks with --no-memory.")
 	}
-	if resumes && !g.IsWanted() { // a refusal at the start would leave the restore half done
+	if resumes && !g.IsWanted() { // a refused start would leave the restore half done
 		if err := s.Commands.HasMemory("restore", restored(g.Spec(), one.Spec)); err != nil {
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
 		}
@@ -86,7 +86,7 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 		m := g.Now().Machine
 		work.Resumed = m != nil && m.Restored
 	}
-	if g.Now().Machine == nil { // else that is seen to while it runs
+	if g.Now().Machine == nil { // a running guest cleans up in the background
 		g.Protect.Moves.Sweep()
 	}
 	if resumes && !work.Resumed {
@@ -96,7 +96,8 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 	return work, nil
 }
 
-// room refuses a restore for which this node has too little disk space.
+// checkRestoreSpace fails if writing need bytes to dir would use up the free space reserve, unless
+// force is set.
 func (s *Snapshots) room(g *guest.Guest, dir string, need int64, force bool) error {
 	free, total, err := disk.Space(dir)
 	if err != nil || force || free-need >= snapshot.Spare(total) {
@@ -106,8 +107,8 @@ func (s *Snapshots) room(g *guest.Guest, dir string, need int64, force bool) err
 		WithHint("Free some space, or give --force to try it all the same.")
 }
 
-// restored is the spec that a guest has after it went back to a snapshot: its hardware is
-// that of the snapshot, and how it is looked after stays.
+// restoredSpec returns a guest's spec after a restore. The hardware comes from the snapshot, while
+// the name, protection and other management settings keep their current values.
 func restored(now, then vm.Spec) vm.Spec {
 	then.Name, then.Protection, then.Restart, then.Isolation = now.Name, now.Protection, now.Restart, now.Isolation
 	then.Recovery, then.Autostart, then.Standby, then.Limits = now.Recovery, now.Autostart, now.Standby, now.Limits
@@ -115,11 +116,12 @@ func restored(now, then vm.Spec) vm.Spec {
 		then.Vhost = nil
 	}
 	then.CDROMs = vm.Empty(then.CDROMs)
-	copy(then.CDROMs, now.CDROMs) // no snapshot has a CD
+	copy(then.CDROMs, now.CDROMs) // snapshots do not include CD images
 	return then
 }
 
-// restore writes the disks of a snapshot beside the guest's, and has it go on from there.
+// restore writes the snapshot's disks next to the guest's current disks, then switches the guest
+// over to them.
 func (s *Snapshots) restore(ctx context.Context, g *guest.Guest, one kept, to placement, resumes bool, work *api.SnapshotWork, tell func(api.SnapshotWork)) error {
 	plan := to.plan
 	plan.Snapshot, plan.Name, plan.From, plan.Memory = one.Key, one.Name, one.From(), resumes
@@ -145,7 +147,7 @@ func (s *Snapshots) restore(ctx context.Context, g *guest.Guest, one kept, to pl
 	})
 }
 
-// writeDisks makes files of the disks of a snapshot, durably.
+// writeDisks creates the files and durably writes the snapshot's disks to them.
 func (s *Snapshots) writeDisks(ctx context.Context, one kept, files []records.MovedDisk, work *api.SnapshotWork, tell func(api.SnapshotWork)) error {
 	for i, d := range one.Disks {
 		request := disk.Request{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
@@ -159,7 +161,8 @@ func (s *Snapshots) writeDisks(ctx context.Context, one kept, files []records.Mo
 	return s.fillDisks(ctx, one, files, work, tell)
 }
 
-// fillDisks writes those of a snapshot to raw files of their sizes, which have only zeroes.
+// fillDisks writes the snapshot's disks to existing raw files, which must have the right sizes and
+// contain only zeroes.
 func (s *Snapshots) fillDisks(ctx context.Context, one kept, files []records.MovedDisk, work *api.SnapshotWork, tell func(api.SnapshotWork)) error {
 	work.TotalBytes = 0
 	for _, d := range one.Disks {

@@ -8,8 +8,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestRestoredSpec: the hardware goes back, and what a guest is called and how it is looked
-// after does not.
+// TestRestoredSpec checks that a restore reverts the hardware but not the name or the management
+// settings.
 func TestRestoredSpec(t *testing.T) {
 	then := vm.Spec{Name: "old", UUID: "u", CPUs: 1, Memory: vm.GiB, Disks: []vm.Disk{{Name: "disk0"}}, Protection: vm.Protection{Level: vm.ProtectNone}}
 	now := vm.Spec{
@@ -25,7 +25,7 @@ func TestRestoredSpec(t *testing.T) {
 	}
 }
 
-// TestNotStarted: a guest that was made, and lacks something of the host, is there all the same.
+// TestNotStartedError checks that the error says that the guest exists although it failed to start.
 func TestNotStarted(t *testing.T) {
 	lacks := api.Errorf(api.Unsafe, "start till: no such bridge: br0").WithHint("Make it.")
 	said := api.AsError(NotStarted("till", lacks))

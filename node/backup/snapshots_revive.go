@@ -14,10 +14,10 @@ import (
 	"vmctl/vm"
 )
 
-// Revive makes a guest again that is no more, of a snapshot that is on this node: with its name,
-// UUID and addresses. It goes on where it was, and one that the snapshot has no memory of is
-// off. While somebody has not heard of its removal, the UUID is still that of a guest that is to
-// go: then the guest gets another one, and boots.
+// Recreate restores a deleted guest from a local snapshot, with its name, UUID and MAC addresses.
+// The guest resumes from the snapshot's memory, or stays stopped if there is none. Until the peer
+// and the witness have acknowledged the deletion, the old UUID still denotes a guest to be deleted;
+// the guest then gets a new UUID and boots instead of resuming.
 func (s *Snapshots) Revive(ctx context.Context, id string, options api.RestoreOptions, tell func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
 	one, err := s.byID(ctx, id)
 	if err != nil {
@@ -60,8 +60,8 @@ func (s *Snapshots) Revive(ctx context.Context, id string, options api.RestoreOp
 	return work, nil
 }
 
-// Trial makes a guest of a snapshot that is on this node, to see whether it starts: without a
-// network, and with an identity of its own. Nobody takes it over, or starts it again.
+// CreateTestGuest creates a guest for a restore test from a local snapshot. The guest has a new
+// identity and no NICs, and is never failed over or restarted.
 func (s *Snapshots) Trial(ctx context.Context, id, name string, force bool, tell func(api.SnapshotWork)) (uuid string, err error) {
 	one, err := s.byID(ctx, id)
 	if err != nil {
@@ -88,7 +88,8 @@ func (s *Snapshots) byID(ctx context.Context, id string) (kept, error) {
 	return kept{}, api.Errorf(api.NotFound, "there is no snapshot %s on this node", id)
 }
 
-// make makes a guest with the disks of a snapshot. change has the last word about its spec.
+// createGuest creates a guest with the snapshot's disks. adjust makes the final changes to its
+// spec.
 func (s *Snapshots) make(ctx context.Context, one kept, name string, force bool, change func(*vm.Spec), work *api.SnapshotWork, tell func(api.SnapshotWork)) (v api.VM, err error) {
 	*work = api.SnapshotWork{VM: name, Snapshot: one.Name, Phase: api.SnapshotRestoring}
 	dir, err := os.MkdirTemp(s.Commands.StateDir, "clone-")
@@ -105,8 +106,8 @@ func (s *Snapshots) make(ctx context.Context, one kept, name string, force bool,
 	return s.Commands.Create(ctx, spec, force, s.filler(one, spec, work, tell))
 }
 
-// filler writes the disks of a snapshot to those of a new guest, as long as the other guests here
-// do not need the room.
+// diskWriter returns a function that writes the snapshot's disks to a new guest. The function fails
+// if free space falls below the reserve for the other guests.
 func (s *Snapshots) filler(one kept, spec vm.Spec, work *api.SnapshotWork, tell func(api.SnapshotWork)) func(context.Context, vm.Layout) error {
 	return func(ctx context.Context, l vm.Layout) error {
 		ctx, cancel := context.WithCancelCause(ctx)
@@ -123,11 +124,13 @@ func (s *Snapshots) filler(one kept, spec vm.Spec, work *api.SnapshotWork, tell 
 	}
 }
 
-// slowest is how many bytes of a guest's memory come from a place in a second at least.
+// minTargetRate is the slowest assumed rate, in bytes per second, at which guest memory is read
+// from a backup target. It determines the start timeout.
 const slowest = 4 << 20
 
-// GoOn has a guest, which was just made with the disks of a snapshot, run with its memory. The
-// snapshot is on this node, or in a place for backups. resumed: the memory could be used.
+// ResumeFromMemory starts a guest, just created with the snapshot's disks, from the snapshot's
+// memory. target names the backup target that holds the snapshot, or is empty for a local snapshot.
+// resumed is false if the memory was unusable and the guest booted.
 func (s *Snapshots) GoOn(ctx context.Context, one snapshot.Snapshot, place string) (resumed bool, err error) {
 	g, err := s.Commands.Own(one.VM)
 	if err != nil {

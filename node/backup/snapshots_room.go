@@ -9,16 +9,18 @@ import (
 	"vmctl/vm/disk"
 )
 
-// snapshotsAlarmLow comes before snapshots have no room on this node.
+// alarmSnapshotsLow is the alarm kind raised before this node runs out of space for snapshots.
 const snapshotsAlarmLow = "snapshots-low"
 
-// roomFor is how much the snapshots of a directory may take more, and of how much; tests have their own.
+// snapshotSpace returns the space still available to snapshots in dir, and the size of the file
+// system. Tests replace it.
 var roomFor = func(dir string) (left, total int64, err error) {
 	free, total, err := disk.Space(dir)
 	return max(0, free-snapshot.Spare(total)), total, err
 }
 
-// watchRoom raises the alarm, and ends it. What guests need is not for snapshots: these fail before.
+// updateSpaceAlarm raises or clears the low-space alarm. The reserve for guests does not count as
+// available, because snapshots fail before they use it.
 func (s *Snapshots) watchRoom(ctx context.Context) error {
 	left, total, err := roomFor(s.Commands.StateDir)
 	if err != nil {
@@ -38,7 +40,7 @@ func (s *Snapshots) watchRoom(ctx context.Context) error {
 	return nil
 }
 
-// RoomText says what is left, and what the next snapshots will take of it.
+// freeSpaceText describes the space left and how much of it the next snapshots are expected to use.
 func RoomText(left, next int64) string {
 	text := fmt.Sprintf("%v are left for them", vm.Size(left)/vm.MiB*vm.MiB)
 	if next >= int64(vm.MiB) {

@@ -22,7 +22,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestRoomAlarm comes while the next snapshots still have room, and ends with its cause.
+// TestSnapshotSpaceAlarm checks that the alarm is raised while the next snapshot still fits, and
+// cleared when space is freed.
 func TestRoomAlarm(t *testing.T) {
 	dir := t.TempDir()
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
@@ -70,7 +71,7 @@ func TestRoomAlarm(t *testing.T) {
 			t.Fatal(err)
 		}
 		left -= 5 << 20
-		// One more snapshot fits at least when the alarm comes.
+		// At least one more snapshot must fit when the alarm is raised.
 		if is, want := raised(), left <= 10<<20 && n > 0; is != want {
 			t.Errorf("after %d snapshots, with %d MiB left: raised %t", n+1, left>>20, is)
 		}
@@ -80,7 +81,8 @@ func TestRoomAlarm(t *testing.T) {
 	}
 }
 
-// TestCloneLeavesRoom: a new guest is not made of what the others need.
+// TestCloneRespectsSpaceReserve checks that a clone cannot use the free space reserved for other
+// guests.
 func TestCloneLeavesRoom(t *testing.T) {
 	dir := t.TempDir()
 	if err := unix.Mount("clone-test", dir, "tmpfs", 0, "size=1m"); err != nil {

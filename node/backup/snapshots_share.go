@@ -13,10 +13,10 @@ import (
 	"vmctl/vm"
 )
 
-// share has the other node have what it is to have: copies of the snapshots that were taken
-// here of protected guests, and none of those that their users have removed.
+// syncToPeer copies this node's snapshots of protected guests to the peer, and deletes the peer's
+// copies of snapshots that the user has removed.
 func (s *Snapshots) share(ctx context.Context) error {
-	if !s.sharing.TryLock() { // who does it already sees the rest the next time
+	if !s.sharing.TryLock() { // a sync is running; the next round handles the rest
 		return nil
 	}
 	defer s.sharing.Unlock()
@@ -55,7 +55,7 @@ func (s *Snapshots) share(ctx context.Context) error {
 	}
 	for id, c := range copies {
 		gone := !slices.ContainsFunc(mine, func(k kept) bool { return k.ID == id }) && !slices.ContainsFunc(theirs, func(o snapshot.Snapshot) bool { return o.ID == id })
-		if (c.Remove || gone) && !partial { // a record that cannot be read now may be this copy
+		if (c.Remove || gone) && !partial { // an unreadable record may be this copy
 			if err := s.note(id, nil); err != nil {
 				return err
 			}
@@ -73,10 +73,10 @@ func (s *Snapshots) share(ctx context.Context) error {
 	return nil
 }
 
-// isForBoth says whether the other node is to have a copy of a snapshot that is here.
+// needsPeerCopy reports whether the peer should have a copy of a local snapshot.
 func (s *Snapshots) isForBoth(k kept) bool {
 	g := s.Commands.Guests.Get(k.VM)
-	if k.Replica && g != nil && !g.IsMine() { // the guest's own host is spared, and has the guest
+	if k.Replica && g != nil && !g.IsMine() { // spare the owner, which has the guest itself
 		return false
 	}
 	return k.Node == s.Commands.Node && !k.Passing && g != nil && g.Spec().Protection.Level != vm.ProtectNone
@@ -96,7 +96,8 @@ func (s *Snapshots) copies() (map[string]records.SnapshotCopy, error) {
 	return copies, err
 }
 
-// copied notes that there is a copy, which may have been removed meanwhile.
+// markCopied records that the peer has a copy. It preserves the Remove flag, in case the snapshot
+// was deleted during the copy.
 func (s *Snapshots) copied(id string) error {
 	return s.Commands.DB.Update(func(tx *store.Tx) error {
 		row, err := records.SnapshotCopies.Get(tx, id)
@@ -109,7 +110,7 @@ func (s *Snapshots) copied(id string) error {
 	})
 }
 
-// note stores what is known of a copy; nil: there is none.
+// setCopyRecord stores the record of a peer copy, or deletes the record if c is nil.
 func (s *Snapshots) note(id string, c *records.SnapshotCopy) error {
 	return s.Commands.DB.Update(func(tx *store.Tx) error {
 		if c == nil {
@@ -130,14 +131,14 @@ func (s *Snapshots) RemoveLocalCopy(ctx context.Context, key string) error {
 	return shelf.Remove(ctx, key)
 }
 
-// remove removes a snapshot everywhere. Where nobody answers it goes later.
+// remove deletes a snapshot from both nodes. If the peer is unreachable, its copy is deleted later.
 func (s *Snapshots) remove(ctx context.Context, one kept) error {
 	copies, err := s.copies()
 	if err != nil {
 		return err
 	}
 	elsewhere := copies[one.ID].Made || len(one.nodes) > 1 || one.Node != s.Commands.Node
-	if elsewhere { // first: whoever takes it for missing there would copy it again
+	if elsewhere { // record this first, or a sync would copy the snapshot again
 		if err := s.note(one.ID, &records.SnapshotCopy{Remove: true}); err != nil {
 			return err
 		}

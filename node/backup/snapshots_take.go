@@ -47,7 +47,7 @@ func busyDisks(word string, g *guest.Guest) error {
 	return api.Errorf(api.Conflict, "%s %s: its disks are in use by another snapshot, backup, export, restore or disk move", word, g.Name()).WithHint("Try again when that is done.")
 }
 
-// take keeps a guest as it is. prefix begins the name if its user has given none.
+// take snapshots a guest. If options has no name, take generates one that starts with prefix.
 func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, prefix string, tell func(api.SnapshotWork)) (made kept, warnings []string, err error) {
 	c := s.Commands
 	shelf, err := s.Local.Shelf(ctx)
@@ -90,8 +90,8 @@ func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.Snapsh
 	return made, warnings, nil
 }
 
-// keepNow takes the guest at one instant, and keeps that. After an error that says that only a
-// part of the memory was copied, the next try has all of it.
+// captureAndStore captures the guest at one point in time and writes the capture to the store. If
+// it fails with memory.ErrPart, the next call captures all of the memory instead of a delta.
 func (s *Snapshots) keepNow(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, shelf *snapshot.Shelf, work api.SnapshotWork, tell func(api.SnapshotWork)) (put snapshot.Snapshot, err error) {
 	c := s.Commands
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -133,7 +133,7 @@ func (s *Snapshots) keepNow(ctx context.Context, g *guest.Guest, options api.Sna
 	return put, nil
 }
 
-// because is why work was ended, if somebody has ended it, and else how it failed.
+// causeOr returns the cause of ctx's cancellation, or err if ctx is still active.
 func because(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
@@ -141,7 +141,7 @@ func because(ctx context.Context, err error) error {
 	return err
 }
 
-// instant takes a guest as it is now. Who has it closes it.
+// capture takes a point-in-time capture of the guest. The caller must close the capture.
 func (s *Snapshots) instant(ctx context.Context, g *guest.Guest, shelf *snapshot.Shelf, options api.SnapshotOptions) (t snapshot.Taking, taken *replication.Instant, err error) {
 	g.Op.Lock()
 	defer g.Op.Unlock()
@@ -208,13 +208,14 @@ func bootFiles(l vm.Layout, spec vm.Spec) map[string]string {
 	return files
 }
 
-// tellEvery is the least time between two words about how far something is.
+// progressInterval is the time between two progress reports.
 const tellEvery = 200 * time.Millisecond
 
-// spaceLook is the time between two looks at the space that is left.
+// spaceCheckInterval is how often watchSpace checks the free space.
 const spaceLook = time.Second
 
-// watchSpace ends what takes space in a directory before the guests there lack it.
+// watchSpace calls abort when the free space in dir falls below the reserve for guests. The first
+// check runs before watchSpace returns.
 func watchSpace(ctx context.Context, dir string, end context.CancelCauseFunc) (stop func()) {
 	short := func() bool {
 		free, total, err := disk.Space(dir)

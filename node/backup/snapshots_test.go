@@ -8,7 +8,8 @@ import (
 	"vmctl/snapshot/checkpoint"
 )
 
-// TestTooEarly: who comes before the firmware has set up the screen hears what to do.
+// TestEarlySnapshotHint checks that a snapshot requested before the firmware has set up the display
+// fails with a hint to retry.
 func TestTooEarly(t *testing.T) {
 	if said := api.AsError(snapshotError("take a snapshot of web", checkpoint.ErrNotYet)); !strings.Contains(said.Hint, "try again") {
 		t.Errorf("%+v", said)

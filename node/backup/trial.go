@@ -22,13 +22,13 @@ import (
 )
 
 const (
-	// trialPrefix begins the names of guests that are made to see whether a backup works.
+	// testGuestPrefix starts the names of the guests that restore tests create.
 	trialPrefix = "backup-test-"
-	// trialID is how much of the backup's ID follows.
+	// shortIDLength is the number of characters of the backup ID that follow the prefix.
 	trialID = 8
-	// trialBound is how long such a guest has for its first word.
+	// restoreTestTimeout is the default time that a test guest has to show that it booted.
 	trialBound = 10 * time.Minute
-	// login is what a guest writes on its console when it has booted.
+	// loginPrompt is the console output that shows that a guest has booted.
 	login = "login:"
 )
 
@@ -82,13 +82,15 @@ func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestO
 	return work, nil
 }
 
-// damagedThere begins the reason of a test that says nothing of the same backup in other places.
+// damagedPrefix starts the failure reason of a test that found damaged data. Such a failure says
+// nothing about copies of the backup in other targets. The text is stored and compared, so it must
+// not change.
 const damagedThere = "it is damaged in place "
 
 func isDamaged(t *records.BackupTrial) bool { return strings.HasPrefix(t.Failed, damagedThere) }
 
-// readThere reads all of a backup in its place: what this host has of it proves nothing. failed says
-// why it is not whole; an error, why that is not known.
+// verifyInTarget reads the entire backup from its target, because a local copy proves nothing about
+// the target. failed describes any damage; an error means that the result is unknown.
 func readThere(ctx context.Context, b *Backups, found there, tell func(read int64)) (failed string, err error) {
 	end, err := b.turns.place(ctx, found.place.Name)
 	if err != nil {
@@ -104,14 +106,15 @@ func readThere(ctx context.Context, b *Backups, found there, tell func(read int6
 	if !errors.Is(err, repository.ErrDamaged) || errors.Is(err, repository.ErrAway) {
 		return "", err
 	}
-	if _, err := found.shelf.Get(ctx, found.Key); err != nil && !errors.Is(err, repository.ErrDamaged) { // pruned meanwhile
+	if _, err := found.shelf.Get(ctx, found.Key); err != nil && !errors.Is(err, repository.ErrDamaged) { // pruned during the read
 		return "", err
 	}
 	why, _, _ := strings.Cut(err.Error(), "\n")
 	return fmt.Sprintf("%s%s, which `vmctl backup check %[2]s --read-data` may mend: %s", damagedThere, found.place.Name, why), nil
 }
 
-// hasRoom says why a backup cannot be started beside the guests of this host.
+// checkTestResources fails if this host lacks the memory or disk space to run the backup next to
+// its guests.
 func (b *Backups) hasRoom(one snapshot.Snapshot) error {
 	free, err := host.System{}.Available()
 	if err != nil {
@@ -124,14 +127,15 @@ func (b *Backups) hasRoom(one snapshot.Snapshot) error {
 	if err != nil {
 		return err
 	}
-	if needs := 2*one.Bytes + snapshot.Spare(total); left < needs { // as a snapshot, and as disks
+	if needs := 2*one.Bytes + snapshot.Spare(total); left < needs { // once as a snapshot, once as disks
 		return fmt.Errorf("it needs %v of disk space, and %v are free", vm.Size(needs)/vm.MiB*vm.MiB, vm.Size(left)/vm.MiB*vm.MiB)
 	}
 	return nil
 }
 
-// try starts a snapshot of this host as a guest without a network, waits for its first word, and
-// removes it. failed says why it does not work; an error, why that is not known.
+// bootTestGuest boots a local snapshot as a guest without a network, waits until it is up, and
+// removes it. failed describes why the backup does not work; an error means that the result is
+// unknown.
 func (b *Backups) try(ctx context.Context, one snapshot.Snapshot, o api.BackupTestOptions, tell func(api.SnapshotWork)) (took time.Duration, failed string, err error) {
 	b.trials.Lock()
 	defer b.trials.Unlock()
@@ -140,7 +144,7 @@ func (b *Backups) try(ctx context.Context, one snapshot.Snapshot, o api.BackupTe
 		return 0, "", err
 	}
 	defer func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute) // an agent that ends answers nobody
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute) // do not block forever if the agent is stopping
 		defer cancel()
 		if failed := b.Commands.Remove(ctx, uuid, true); err == nil && failed != nil {
 			err = fmt.Errorf("remove the guest of the test: %w", failed)
@@ -152,7 +156,7 @@ func (b *Backups) try(ctx context.Context, one snapshot.Snapshot, o api.BackupTe
 		if ctx.Err() != nil {
 			return 0, "", ctx.Err()
 		}
-		if api.AsError(err).Code != api.Failed { // it was refused, which says nothing of the backup
+		if api.AsError(err).Code != api.Failed { // a refused start says nothing about the backup
 			return 0, "", err
 		}
 		return 0, oneLine(err), nil
@@ -183,7 +187,7 @@ func (b *Backups) try(ctx context.Context, one snapshot.Snapshot, o api.BackupTe
 	return 0, "", silence{bound, word}
 }
 
-// errSilent: the guest of a test runs, and has not said that it is up.
+// errNoBootSignal means that a test guest is running but has not shown that it booted.
 var errSilent = errors.New("silent")
 
 type silence struct {
@@ -197,14 +201,14 @@ func (s silence) Error() string {
 
 func (silence) Is(target error) bool { return target == errSilent }
 
-// isMute says whether the guest of a backup does not show either that it is up, so that a backup of it that
-// is silent may work. Words that its user gives are known to come.
+// lacksBootSignal reports whether the original guest shows no boot signal either, in which case a
+// silent backup may still work. Console text that the user specified is assumed to appear.
 func isMute(b *Backups, vm string, o api.BackupTestOptions) bool {
 	g := b.Commands.Guests.Get(vm)
 	return o.Console == "" && g != nil && !speaks(g, login)
 }
 
-// speaks says whether a guest is up: its agent answers, or it has written a word on its console.
+// hasBooted reports whether the guest agent responds or the serial console log contains marker.
 func speaks(g *guest.Guest, word string) bool {
 	if answers(g) {
 		return true
@@ -213,23 +217,23 @@ func speaks(g *guest.Guest, word string) bool {
 	return err == nil && bytes.Contains(console, []byte(word))
 }
 
-// answers says whether the agent in a guest does.
+// hasGuestAgent reports whether the guest agent responds.
 func answers(g *guest.Guest) bool {
 	m := g.Now().Machine
 	return m != nil && m.Clock != nil && m.Clock.Status().Answers
 }
 
-// isTrial says whether a guest was made to see whether a backup works: it is as
-// snapshots.Trial makes one. A user may give such a name to a guest of his own.
+// isTestGuest reports whether a spec is one that Snapshots.CreateTestGuest produces. The name alone
+// is not enough, because a user may give a guest such a name.
 func isTrial(s vm.Spec) bool {
 	id, named := strings.CutPrefix(s.Name, trialPrefix)
 	return named && len(id) == trialID && len(s.NICs) == 0 && s.CPUs == 1 && !s.Autostart &&
 		s.Protection.Level == vm.ProtectNone && s.Restart.Policy == vm.RestartNever
 }
 
-// sweep removes what a test has left that an earlier agent was in the middle of.
+// removeStaleTestGuests removes the guests of restore tests that a previous agent did not finish.
 func (b *Backups) sweep(ctx context.Context) {
-	if !b.trials.TryLock() { // what there is, is this agent's
+	if !b.trials.TryLock() { // a test is running, and its guest is not stale
 		return
 	}
 	defer b.trials.Unlock()
@@ -244,19 +248,19 @@ func (b *Backups) sweep(ctx context.Context) {
 }
 
 const (
-	// trialEvery is the time between two tests of a guest's backups in a place.
+	// restoreTestInterval is the time between automatic tests of a guest's backups in one target.
 	trialEvery = 7 * 24 * time.Hour
-	// trialLook is how often it is looked for one that is due.
+	// restoreTestPollInterval is how often the scheduler checks for a due test.
 	trialLook = 30 * time.Minute
 )
 
-// keepTrying tests the newest backup that each place has of each guest of this node once a week, where
-// there is room, until ctx ends.
+// runRestoreTests tests the newest backup of each of this node's guests in each target once a week,
+// resources permitting, until ctx is cancelled.
 func (b *Backups) keepTrying(ctx context.Context) {
 	task.Every(ctx, trialLook, func() { tryNext(ctx, b, time.Now()) })
 }
 
-// tryNext tests one backup that is due.
+// testNextDue runs at most one due restore test.
 func tryNext(ctx context.Context, b *Backups, now time.Time) {
 	rows, err := b.Book.guests("")
 	if err != nil {
@@ -265,18 +269,19 @@ func tryNext(ctx context.Context, b *Backups, now time.Time) {
 	}
 	for _, r := range untried(rows, now) {
 		g := b.Commands.Guests.Get(r.VM)
-		if g == nil || !g.IsMine() || !speaks(g, login) { // nor would the backup say that it is up
+		if g == nil || !g.IsMine() || !speaks(g, login) { // the backup would show no boot signal either
 			continue
 		}
 		_, err := b.TestBackup(ctx, r.VM, api.BackupTestOptions{Place: r.Place}, func(api.BackupWork) {})
 		if err == nil || ctx.Err() != nil {
-			return // one at a time
+			return // one test per round
 		}
 		b.Commands.Log.Info("a backup is not tested for now", "vm", g.Name(), "place", r.Place, "reason", err)
 	}
 }
 
-// untried are the guests and places that have backups, of which none was tested for a week.
+// dueForTest returns the status rows that have a backup but no restore test within
+// restoreTestInterval.
 func untried(rows []records.BackupGuest, now time.Time) (list []records.BackupGuest) {
 	for _, r := range rows {
 		if !r.Last.IsZero() && (r.Tried == nil || now.Sub(r.Tried.Time) >= trialEvery || isAhead(r.Tried.Time, now)) {

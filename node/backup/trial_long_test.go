@@ -12,7 +12,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// TestWeeklyTrialOfEachPlace: one that is away holds up no other, and has its turn when it is back.
+// TestWeeklyRestoreTestPerTarget checks that an unreachable target does not delay the others, and
+// is tested when it returns.
 func TestWeeklyTrialOfEachPlace(t *testing.T) {
 	b := newBench(t)
 	b.Commands.Budget = &host.Budget{}

@@ -12,7 +12,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// TestTrialReadsThePlace, whatever this host has of the backup. Its copy in another place stays good.
+// TestRestoreTestReadsTarget checks that a restore test reads the target even if a local copy
+// exists, and that a copy in another target still counts as good.
 func TestTrialReadsThePlace(t *testing.T) {
 	b, disk := newBench(t), noise(1, 1<<16)
 	b.Commands.Budget = &host.Budget{}
@@ -20,7 +21,7 @@ func TestTrialReadsThePlace(t *testing.T) {
 	b.directory("usb")
 	one := b.snapshot("web", "first", disk)
 	both := []there{b.backup("nas", one), b.backup("usb", one)}
-	b.has("nas", one, disk) // its blocks are in memory, too
+	b.has("nas", one, disk) // also loads its blocks into the cache
 	b.must(os.RemoveAll(filepath.Join(dir, "packs")))
 	work, err := b.TestBackup(t.Context(), "web", api.BackupTestOptions{Place: "nas", Force: true}, unheard)
 	if err != nil || !strings.Contains(work.Trial.Failed, "damaged in place nas") {
@@ -31,8 +32,9 @@ func TestTrialReadsThePlace(t *testing.T) {
 	}
 }
 
-// TestWeeklyTrial takes one guest at a time, passes over those that are mute or too large, and comes
-// again after a week. The backups are damaged, so that none has to boot.
+// TestWeeklyRestoreTest checks that one guest is tested per round, that silent or oversized guests
+// are skipped, and that tests repeat after a week. The backups are damaged so that no guest has to
+// boot.
 func TestWeeklyTrial(t *testing.T) {
 	b := newBench(t)
 	b.Commands.Budget = &host.Budget{}

@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Payload buffers of 4 KiB to 2 MiB are kept for reuse, one pool per power of
-// two; others are rare and left to the garbage collector.
+// Payload buffers from 4 KiB to 2 MiB are reused, with one pool per power of two. Larger buffers
+// are rare and left to the garbage collector.
 const (
 	smallestShift = 12
 	largestShift  = 21

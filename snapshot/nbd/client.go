@@ -13,17 +13,17 @@ import (
 	"time"
 )
 
-// Client reads an export. Its methods may be called from many goroutines.
+// Client reads and trims an NBD export. It is safe for concurrent use.
 type Client struct {
 	conn       net.Conn
 	size       int64
 	flags      uint16
 	structured bool
-	context    string // that Extents is about
-	meta       uint32 // its id
+	context    string // metadata context that Extents queries
+	meta       uint32 // the server's ID for metaContext
 	hasMeta    bool
 
-	writing sync.Mutex // held for each request, so that they do not mix
+	writing sync.Mutex // serializes requests on conn
 
 	mu      sync.Mutex
 	next    uint64
@@ -32,8 +32,7 @@ type Client struct {
 	done    chan struct{}
 }
 
-// call is a request that waits for its answer. The receiving goroutine owns
-// its buffer until result is delivered.
+// call is a request that awaits its reply. The receive goroutine owns buf until it sends on result.
 type call struct {
 	off     int64
 	buf     []byte
@@ -42,20 +41,20 @@ type call struct {
 	result  chan error
 }
 
-// Extent is a run of bytes with the same allocation.
+// Extent is a run of bytes with the same block status.
 type Extent struct {
 	Length int64
-	Zero   bool // reads as zeroes, or is not marked
+	Zero   bool // reads as zeroes, or is clean in the dirty bitmap
 }
 
-// Dial connects to an export of a server on a unix socket. ctx bounds the
-// handshake only. The server's size of the export is fixed from then on.
+// Dial connects to an export on a Unix socket. ctx applies only to the handshake. The export's size
+// is read once, during the handshake.
 func Dial(ctx context.Context, socket, export string) (*Client, error) {
 	return dial(ctx, socket, export, allocation)
 }
 
-// DialBitmap is Dial for an export of QEMU's that has a dirty bitmap of this name: Extents
-// says which parts are not marked in it.
+// DialBitmap is like Dial for a QEMU export with the named dirty bitmap. Extents then reports clean
+// ranges as Zero.
 func DialBitmap(ctx context.Context, socket, export, bitmap string) (*Client, error) {
 	c, err := dial(ctx, socket, export, "qemu:dirty-bitmap:"+bitmap)
 	if err == nil && !c.hasMeta {
@@ -64,7 +63,7 @@ func DialBitmap(ctx context.Context, socket, export, bitmap string) (*Client, er
 	return c, err
 }
 
-// allocation is the context of what reads as zeroes.
+// baseAllocation is the metadata context that reports which ranges read as zeroes.
 const allocation = "base:allocation"
 
 func dial(ctx context.Context, socket, export, about string) (*Client, error) {
@@ -101,11 +100,11 @@ func newClient(ctx context.Context, conn net.Conn, export, about string) (*Clien
 	return c, nil
 }
 
-// Size is the length of the export in bytes.
+// Size returns the size of the export in bytes.
 func (c *Client) Size() int64 { return c.size }
 
-// Close says goodbye and ends the connection; calls under way fail with
-// errClosed. It returns when the receiving goroutine has ended.
+// Close sends NBD_CMD_DISC and closes the connection. Calls in flight fail with errClosed. Close
+// returns after the receive goroutine has exited.
 func (c *Client) Close() error {
 	c.writing.Lock()
 	_ = c.conn.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
@@ -116,8 +115,8 @@ func (c *Client) Close() error {
 	return err
 }
 
-// ReadAt fills p from off; holes of the export cost no transfer when the server
-// has structured replies. Reads longer than maxRequest are split.
+// ReadAt fills p from offset off. Holes are not transferred if the server supports structured
+// replies. Reads longer than maxRequest are split.
 func (c *Client) ReadAt(p []byte, off int64) (int, error) {
 	read := 0
 	for read < len(p) {
@@ -131,9 +130,9 @@ func (c *Client) ReadAt(p []byte, off int64) (int, error) {
 	return read, nil
 }
 
-// Extents says which parts of [off, off+length) read as zeroes. The server may
-// describe less than asked, never nothing. ErrNotSupported without
-// base:allocation. length is below 4 GiB.
+// Extents returns the block status of [off, off+length). length must be below 4 GiB. The result may
+// cover less than the requested range, but is never empty. Extents fails with ErrNotSupported if
+// the server lacks the metadata context.
 func (c *Client) Extents(off, length int64) ([]Extent, error) {
 	if !c.hasMeta {
 		return nil, fmt.Errorf("nbd block status: %w", ErrNotSupported)
@@ -166,12 +165,12 @@ func (c *Client) do(r request, waiter *call) (*call, error) {
 	_, err := c.conn.Write(r.append(make([]byte, 0, requestSize)))
 	c.writing.Unlock()
 	if err != nil {
-		c.conn.Close() // the receiver fails everyone, us included
+		c.conn.Close() // receive then fails all calls, including this one
 	}
 	return waiter, <-waiter.result
 }
 
-// receive delivers answers until the connection ends, then fails what waits.
+// receive dispatches replies until the connection closes, then fails all pending calls.
 func (c *Client) receive() {
 	defer close(c.done)
 	in := bufio.NewReaderSize(c.conn, 64<<10)
@@ -192,7 +191,7 @@ func (c *Client) receive() {
 	}
 }
 
-// find returns the call of a handle, and forgets it with last.
+// lookupCall returns the pending call for a handle. If last is set, it also removes the call.
 func (c *Client) find(handle uint64, last bool) (*call, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

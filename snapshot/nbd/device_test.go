@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// memory is a Device in memory that counts what it is asked for.
+// memDevice is an in-memory Device that counts its requests.
 type memory struct {
 	mu      sync.Mutex
 	bytes   []byte
@@ -18,10 +18,10 @@ type memory struct {
 	trims   int
 	zeroes  int
 	fail    error
-	gate    chan struct{} // when set, each write waits for one token
-	atGate  int           // writes that came to the gate
-	through int           // and left it
-	beside  bool          // one came while another stood there
+	gate    chan struct{} // if set, each write waits for one token
+	atGate  int           // writes that reached the gate
+	through int           // writes that passed the gate
+	beside  bool          // two writes were at the gate at once
 }
 
 func (m *memory) Size() int64 { return int64(len(m.bytes)) }
@@ -65,7 +65,7 @@ func (m *memory) Flush() error {
 	return m.fail
 }
 
-// look runs check while nothing changes.
+// locked calls check with the device's mutex held.
 func (m *memory) look(check func() bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -74,7 +74,7 @@ func (m *memory) look(check func() bool) bool {
 
 func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// serve serves exports on a socket until the test ends, and returns its path.
+// serve serves the exports on a Unix socket until the test ends, and returns the socket's path.
 func serve(t testing.TB, exports map[string]Export) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "s")
@@ -94,7 +94,7 @@ func serve(t testing.TB, exports map[string]Export) string {
 	return path
 }
 
-// pattern is content that differs everywhere.
+// pattern returns test data that varies with the offset.
 func pattern(size int, seed byte) []byte {
 	p := make([]byte, size)
 	for i := range p {
@@ -103,7 +103,7 @@ func pattern(size int, seed byte) []byte {
 	return p
 }
 
-// session is a raw connection to a server, past the greeting.
+// session returns a raw connection to the server, after the greeting.
 func session(t *testing.T, path string) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("unix", path)

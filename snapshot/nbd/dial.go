@@ -6,8 +6,8 @@ import (
 	"io"
 )
 
-// negotiate asks for structured replies and base:allocation, both of which the
-// server may lack, and enters transmission on the export.
+// negotiate performs the client handshake and enters the transmission phase. It requests structured
+// replies and the metadata context, both of which the server may refuse.
 func (c *Client) negotiate(export string) error {
 	var hello [18]byte
 	if _, err := io.ReadFull(c.conn, hello[:]); err != nil {
@@ -36,7 +36,7 @@ func (c *Client) negotiate(export string) error {
 	return c.open(export)
 }
 
-// askAllocation selects the context that Extents is about, if the server has it.
+// setMetaContext selects the metadata context for Extents, if the server supports it.
 func (c *Client) askAllocation(export string) error {
 	query := c.context
 	body := binary.BigEndian.AppendUint32(nil, uint32(len(export)))
@@ -77,11 +77,11 @@ func (c *Client) open(export string) error {
 	return nil
 }
 
-// maxOptReplies bounds the answers to one option.
+// maxOptReplies limits the number of replies to one option.
 const maxOptReplies = 1024
 
-// option sends one option and reads its answers up to the ack or an error
-// answer, which it returns; those between go to each.
+// option sends one option and returns the final reply, which is an ack or an error. Intermediate
+// replies are passed to each.
 func (c *Client) option(option uint32, body []byte, each func(kind uint32, reply []byte) error) (uint32, string, error) {
 	raw := binary.BigEndian.AppendUint64(nil, magicOption)
 	raw = binary.BigEndian.AppendUint32(raw, option)

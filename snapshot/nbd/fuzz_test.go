@@ -37,7 +37,7 @@ func FuzzParseInfoRequest(f *testing.F) {
 	})
 }
 
-// FuzzServer feeds a whole client conversation to the server; it must end.
+// FuzzServer checks that the server terminates for any client byte stream.
 func FuzzServer(f *testing.F) {
 	hello := []byte{0, 0, 0, 3}
 	option := func(kind uint32, body []byte) []byte {
@@ -69,7 +69,7 @@ func FuzzServer(f *testing.F) {
 	})
 }
 
-// FuzzClient feeds a whole server conversation to the client; it must end.
+// FuzzClient checks that the client terminates for any server byte stream.
 func FuzzClient(f *testing.F) {
 	greeting := append([]byte("NBDMAGICIHAVEOPT"), 0, 3)
 	f.Add(greeting)

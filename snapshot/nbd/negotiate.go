@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-// negotiationTime bounds the handshake of a connection.
+// handshakeTimeout limits the duration of the handshake.
 const negotiationTime = 10 * time.Second
 
-// maxOptions bounds how long a client may go on asking before it starts.
+// maxOptions limits the number of options that a client may send in one handshake.
 const maxOptions = 64
 
-// negotiate does the handshake. A nil export without error is a client that
-// said goodbye. negotiate records in agreed which extensions the client selects.
+// negotiate performs the server handshake and records the client's extensions in agreed. It returns
+// a nil export and no error if the client disconnects cleanly.
 func (s *Server) negotiate(conn net.Conn, agreed *extensions) (*served, error) {
 	if err := conn.SetDeadline(time.Now().Add(negotiationTime)); err != nil {
 		return nil, fmt.Errorf("nbd handshake: %w", err)
@@ -30,7 +30,7 @@ func (s *Server) negotiate(conn net.Conn, agreed *extensions) (*served, error) {
 	var raw [4]byte
 	if _, err := io.ReadFull(conn, raw[:]); err != nil {
 		if err == io.EOF {
-			return nil, nil // a probe: connect and go
+			return nil, nil // a probe that only connects
 		}
 		return nil, fmt.Errorf("nbd handshake: client flags: %w", err)
 	}
@@ -54,8 +54,8 @@ func (s *Server) negotiate(conn net.Conn, agreed *extensions) (*served, error) {
 	return nil, fmt.Errorf("nbd handshake: more than %d options: %w", maxOptions, errProtocol)
 }
 
-// readOption reads one option of the client. One that is too long is an error:
-// no client we serve sends such.
+// readOption reads one option from the client. An option longer than maxOption is a protocol error,
+// since no supported client sends one.
 func readOption(from io.Reader) (option uint32, body []byte, err error) {
 	var header [optHeaderSize]byte
 	if _, err := io.ReadFull(from, header[:]); err != nil {
@@ -76,7 +76,7 @@ func readOption(from io.Reader) (option uint32, body []byte, err error) {
 	return option, body, nil
 }
 
-// answer replies to one option; done means the handshake is over.
+// handleOption replies to one option. done reports that the handshake is over.
 func (s *Server) answer(to io.Writer, option uint32, body []byte, noZeroes bool, agreed *extensions) (export *served, done bool, err error) {
 	switch option {
 	case optGo, optInfo:
@@ -98,7 +98,7 @@ func (s *Server) answer(to io.Writer, option uint32, body []byte, noZeroes bool,
 	case optExportName:
 		export := s.exports[string(body)]
 		if export == nil {
-			// This old option has no way to say no but to hang up.
+			// NBD_OPT_EXPORT_NAME has no error reply; the server can only disconnect.
 			return nil, true, fmt.Errorf("export %q asked for: %w", body, errNoExport)
 		}
 		raw := binary.BigEndian.AppendUint64(nil, uint64(export.Device.Size()))
@@ -109,7 +109,7 @@ func (s *Server) answer(to io.Writer, option uint32, body []byte, noZeroes bool,
 		_, err := to.Write(raw)
 		return export, true, err
 	case optAbort:
-		// The client may be gone already; its goodbye counts all the same.
+		// The client may already have disconnected, which is still a clean abort.
 		_ = reply(to, option, repAck, nil)
 		return nil, true, nil
 	case optList:
@@ -140,7 +140,7 @@ func (s *Server) list(to io.Writer, body []byte) error {
 	return reply(to, optList, repAck, nil)
 }
 
-// describe sends size, abilities and block sizes of the export, then the ack.
+// sendExportInfo sends the export's size, transmission flags and block sizes, followed by the ack.
 func describe(to io.Writer, option uint32, export *served) error {
 	info := binary.BigEndian.AppendUint16(nil, infoExport)
 	info = binary.BigEndian.AppendUint64(info, uint64(export.Device.Size()))
@@ -149,7 +149,7 @@ func describe(to io.Writer, option uint32, export *served) error {
 		return err
 	}
 	sizes := binary.BigEndian.AppendUint16(nil, infoBlockSize)
-	for _, size := range []uint32{1, 4096, maxRequest} { // least, preferred, most
+	for _, size := range []uint32{1, 4096, maxRequest} { // minimum, preferred, maximum
 		sizes = binary.BigEndian.AppendUint32(sizes, size)
 	}
 	if err := reply(to, option, repInfo, sizes); err != nil {

@@ -7,10 +7,10 @@ import (
 	"syscall"
 )
 
-// maxRequest is the largest read or write payload in bytes: QEMU's own limit.
+// maxRequest is the largest read or write payload in bytes. It equals QEMU's limit.
 const maxRequest = 32 << 20
 
-// Numbers of the protocol, as the NBD specification names them.
+// Protocol constants, named after the NBD specification.
 const (
 	magicInit       = 0x4e42444d41474943 // "NBDMAGIC"
 	magicOption     = 0x49484156454f5054 // "IHAVEOPT"
@@ -84,16 +84,17 @@ const (
 )
 
 var (
-	// errProtocol means the other end broke the protocol; the connection ends.
+	// errProtocol means that the other side violated the protocol. The connection is closed.
 	errProtocol = errors.New("nbd protocol violated")
-	// ErrNotSupported is answered as ENOTSUP: the Device cannot do this.
+	// ErrNotSupported means that the export does not support an operation. The server sends it as
+	// ENOTSUP.
 	ErrNotSupported = errors.New("not supported by this export")
-	// ErrHangup from a Device ends the connection without an answer, so that the
-	// client asks again on a new one. (QEMU takes an error answer for final.)
+	// ErrHangup, returned by a Device, closes the connection without a reply, so that the client
+	// reconnects and retries the request. QEMU treats an error reply as final.
 	ErrHangup = errors.New("connection is ended without an answer")
 	// errNoExport means that the server has no export of that name.
 	errNoExport = errors.New("no such nbd export")
-	// errClosed means that the client's connection has ended.
+	// errClosed means that the client's connection is closed.
 	errClosed = errors.New("nbd connection closed")
 )
 
@@ -131,7 +132,7 @@ func (r request) append(to []byte) []byte {
 	return binary.BigEndian.AppendUint32(to, r.length)
 }
 
-// payload is how many bytes follow the request on the wire.
+// payload returns the number of bytes that follow the request on the wire.
 func (r request) payload() int {
 	if r.kind == cmdWrite {
 		return int(r.length)
@@ -139,7 +140,8 @@ func (r request) payload() int {
 	return 0
 }
 
-// check refuses what the protocol forbids for an export of size bytes.
+// check validates the request against an export of the given size. It returns the error number to
+// reply with, or 0.
 func (r request) check(size int64) syscall.Errno {
 	allowed := uint16(cmdFlagFUA)
 	switch r.kind {
@@ -169,7 +171,7 @@ func (r request) check(size int64) syscall.Errno {
 	return 0
 }
 
-// errno maps a Device's error to a number that NBD knows.
+// errno maps a Device's error to an error number that NBD defines.
 func errno(err error) uint32 {
 	var number syscall.Errno
 	switch {

@@ -22,7 +22,7 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// QEMU as the client of our server.
+// TestQemuAsClient checks the server against qemu-io, qemu-img and qemu-nbd.
 func TestQemuAsClient(t *testing.T) {
 	disk := &memory{bytes: make([]byte, 16<<20)}
 	uri := func(path string) string { return "nbd+unix:///d?socket=" + path }
@@ -73,8 +73,8 @@ func qemuExport(t *testing.T, file string) string {
 	return socket
 }
 
-// listens asks the kernel, for the server serves one client and a try would be
-// that one. The name is there before the socket listens.
+// isListening checks /proc/net/unix, because a probe connection would count as a client of
+// qemu-nbd. The socket file exists before the server listens, so its presence proves nothing.
 func listens(socket string) bool {
 	data, err := os.ReadFile("/proc/net/unix")
 	if err != nil {
@@ -89,7 +89,7 @@ func listens(socket string) bool {
 	return false
 }
 
-// QEMU as the server of our client: a sparse file, read by many at once.
+// TestQemuAsServer checks concurrent client reads of a sparse file that qemu-nbd exports.
 func TestQemuAsServer(t *testing.T) {
 	const size = 64<<20 + 512
 	want := make([]byte, size)
@@ -124,7 +124,7 @@ func TestQemuAsServer(t *testing.T) {
 			got := make([]byte, 2<<20)
 			for range 12 {
 				off := random.IntN(size - len(got))
-				copy(got, bytes.Repeat([]byte{0xee}, len(got))) // holes must be written too
+				copy(got, bytes.Repeat([]byte{0xee}, len(got))) // ReadAt must overwrite holes too
 				if _, err := client.ReadAt(got, int64(off)); err != nil || !bytes.Equal(got, want[off:off+len(got)]) {
 					t.Errorf("read at %d: content wrong or %v", off, err)
 					return
@@ -140,8 +140,7 @@ func TestQemuAsServer(t *testing.T) {
 	}
 }
 
-// checkExtents walks the disk: what is said to be zero is, and most of the
-// holes are found.
+// checkExtents checks that every range reported as zero is zero, and that most holes are reported.
 func checkExtents(t *testing.T, client *Client, want []byte) {
 	t.Helper()
 	var at, zero int64

@@ -10,19 +10,18 @@ import (
 	"time"
 )
 
-// Device is what an export reads and writes. Methods are called from many
-// goroutines at once; the server has checked that ranges are inside Size. A
-// method must return once its context of life (the owner's) has ended, else the
-// server cannot stop.
+// Device is the storage behind an export. Its methods are called concurrently, with ranges that the
+// server has checked against Size. Blocked methods must return when the Device's owner shuts down,
+// or the server cannot stop.
 type Device interface {
-	// Size is the export's length in bytes; it does not change.
+	// Size returns the size in bytes, which must not change.
 	Size() int64
-	// ReadAt fills p from off.
+	// ReadAt fills p from offset off.
 	ReadAt(p []byte, off int64) (int, error)
-	// WriteAt stores p at off; p is not used after it returned.
+	// WriteAt writes p at offset off. It must not retain p.
 	WriteAt(p []byte, off int64) (int, error)
-	// Discard drops or zeroes a range. With zero set, the range must read as
-	// zeroes afterwards; without, the content may be anything (TRIM).
+	// Discard trims or zeroes a range. If zero is set, the range must read as zeroes afterwards;
+	// otherwise its content is undefined (TRIM).
 	Discard(off, length int64, zero bool) error
 	// Flush makes acknowledged writes durable.
 	Flush() error
@@ -32,10 +31,10 @@ type Device interface {
 type Export struct {
 	Device   Device
 	ReadOnly bool
-	// Exclusive lets one connection into transmission at a time: a new one ends
-	// the one before and waits for its requests.
+	// Exclusive admits one connection to the transmission phase at a time. A new connection closes
+	// the previous one and waits for its requests to complete.
 	Exclusive bool
-	// Connected, when set, is called as a connection enters transmission.
+	// Connected, if set, is called when a connection enters the transmission phase.
 	Connected func()
 }
 
@@ -43,18 +42,18 @@ type Export struct {
 type Server struct {
 	log     *slog.Logger
 	exports map[string]*served
-	sparse  bool // every Device is Sparse
+	sparse  bool // every Device implements Sparse
 }
 
 type served struct {
 	Export
-	turn sync.Mutex // held by the connection in transmission, if exclusive
+	turn sync.Mutex // held by the active connection of an exclusive export
 
 	mu      sync.Mutex
 	current net.Conn
 }
 
-// NewServer makes a server of the given exports.
+// NewServer returns a server for the given exports.
 func NewServer(exports map[string]Export, log *slog.Logger) *Server {
 	s := &Server{log: log, exports: make(map[string]*served, len(exports)), sparse: true}
 	for name, export := range exports {
@@ -66,8 +65,8 @@ func NewServer(exports map[string]Export, log *slog.Logger) *Server {
 	return s
 }
 
-// Serve accepts connections until ctx ends, and returns when all of them have
-// ended. It closes the listener.
+// Serve accepts connections until ctx is cancelled, then closes the listener and waits for all
+// connections to finish.
 func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 	var connections sync.WaitGroup
 	defer connections.Wait()
@@ -84,8 +83,8 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("accept nbd connections on %s: %w", listener.Addr(), err)
 		case err != nil:
-			// Out of file descriptors, or the client was gone again: the next
-			// one may do better.
+			// The process is out of file descriptors, or the client has already disconnected. A
+			// later Accept may succeed.
 			s.log.Warn("accept nbd connection", "address", listener.Addr().String(), "error", err)
 			select {
 			case <-ctx.Done():
@@ -101,8 +100,8 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 	}
 }
 
-// ServeConn serves one connection until it ends or ctx does, and closes it.
-// It returns after the last Device call has returned. A clean goodbye is nil.
+// ServeConn serves conn until it fails, the client disconnects or ctx is cancelled, and then closes
+// it. It returns after the last Device call has returned, with nil for a clean disconnect.
 func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
@@ -122,8 +121,8 @@ func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 	return transmit(conn, export, agreed)
 }
 
-// enter ends the export's connection in transmission and waits for its turn.
-// Of several that wait, an older one finds itself closed when its turn comes.
+// acquire closes the export's current connection and waits for exclusive access. If several
+// connections wait, all but the newest are already closed when they get access.
 func (e *served) enter(conn net.Conn) {
 	e.mu.Lock()
 	if e.current != nil {

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// enter goes into transmission on export "d".
+// openExport enters the transmission phase on export "d".
 func enter(t *testing.T, conn net.Conn) {
 	t.Helper()
 	client := &Client{conn: conn}
@@ -146,7 +146,8 @@ func TestHangupGivesNoAnswer(t *testing.T) {
 	}
 }
 
-// A write of an ended connection must land before the next connection's first.
+// TestExclusiveWaitsForPreviousConnection checks that a write of a closed connection completes
+// before the next connection's first write.
 func TestExclusiveWaitsForTheOneBefore(t *testing.T) {
 	disk := &memory{bytes: make([]byte, 4096), gate: make(chan struct{}, 2)}
 	path := serve(t, map[string]Export{"d": {Device: disk, Exclusive: true}})
@@ -160,7 +161,8 @@ func TestExclusiveWaitsForTheOneBefore(t *testing.T) {
 		t.Fatal("the first connection was answered")
 	}
 	ask(t, second, request{kind: cmdWrite, length: 3}, []byte("new"))
-	// Time for a fault to show: the device notes one that comes until the first lands.
+	// Allow time for a bug to show. The device records any write that arrives before the first
+	// completes.
 	if err := second.SetReadDeadline(time.Now().Add(50 * time.Millisecond)); err != nil {
 		t.Fatal(err)
 	}

@@ -15,8 +15,8 @@ import (
 // A client negotiates structured replies before it names an export. A server therefore offers
 // block status only if all its Devices are Sparse.
 type Sparse interface {
-	// Data returns the first run of bytes at or after from that may be other than zero, or
-	// io.EOF if there is none.
+	// Data returns the first range at or after from that may contain non-zero bytes, or io.EOF if
+	// there is none.
 	Data(from int64) (start, end int64, err error)
 }
 
@@ -35,7 +35,7 @@ type extensions struct {
 	allocation *served // the export for which base:allocation is selected, or nil
 }
 
-// extend answers the options for structured replies and metadata contexts.
+// handleExtension replies to the options for structured replies and metadata contexts.
 func (s *Server) extend(to io.Writer, option uint32, body []byte, agreed *extensions) error {
 	if option == optStructured {
 		if len(body) != 0 {

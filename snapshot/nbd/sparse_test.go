@@ -13,7 +13,7 @@ import (
 	"testing"
 )
 
-// thin is a Sparse Device whose runs of data are filled with 0x5a.
+// sparseDevice is a Sparse Device whose data ranges are filled with 0x5a.
 type thin struct {
 	memory
 	size int64
@@ -87,7 +87,7 @@ func TestBlockStatus(t *testing.T) {
 	}
 }
 
-// A Device that fails must not appear to be empty.
+// TestStructuredErrors checks that a failing Device does not appear to be empty.
 func TestStructuredErrors(t *testing.T) {
 	client := connect(t, map[string]Export{"d": {Device: &thin{size: 1000, memory: memory{fail: syscall.EIO}}}})
 	if extents, err := client.Extents(0, 1000); !errors.Is(err, syscall.EIO) {

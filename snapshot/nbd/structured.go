@@ -15,7 +15,7 @@ type chunk struct {
 	length uint32
 }
 
-// structuredReply takes one chunk of an answer; the one flagged done delivers.
+// structuredReply reads one chunk of a reply. The chunk with the done flag completes the call.
 func (c *Client) structuredReply(in io.Reader, k chunk) error {
 	waiter, err := c.find(k.handle, false)
 	if err != nil {
@@ -45,7 +45,7 @@ func (c *Client) structuredReply(in io.Reader, k chunk) error {
 	return nil
 }
 
-// takeRange stores a data chunk, or zeroes what a hole chunk covers.
+// readRange copies a data chunk into the call's buffer, or zeroes the range of a hole chunk.
 func (w *call) takeRange(in io.Reader, k chunk) error {
 	if k.length < 8 || (k.kind == chunkOffsetHole && k.length != 12) {
 		return fmt.Errorf("data chunk of %d bytes: %w", k.length, errProtocol)
@@ -75,10 +75,10 @@ func (w *call) takeRange(in io.Reader, k chunk) error {
 	return err
 }
 
-// stateDirty is of a bitmap's context.
+// stateDirty is the status flag of a dirty range in a qemu:dirty-bitmap context.
 const stateDirty = 1
 
-// isZero reads the status of a run.
+// isZero converts an extent's status flags to Extent.Zero for the client's metadata context.
 func (c *Client) isZero(status uint32) bool {
 	if c.context == allocation {
 		return status&stateZero != 0
@@ -86,7 +86,8 @@ func (c *Client) isZero(status uint32) bool {
 	return status&stateDirty == 0
 }
 
-// maxStatus bounds a block status chunk: far above what QEMU sends (2047 runs).
+// maxStatus limits the size of a block status chunk in bytes. It is far above what QEMU sends (2047
+// extents).
 const maxStatus = 1 << 20
 
 func (w *call) takeStatus(in io.Reader, length, meta uint32, isZero func(status uint32) bool) error {

@@ -14,25 +14,25 @@ import (
 )
 
 const (
-	// maxInFlight and maxInFlightBytes bound the requests of one connection
-	// that wait for the Device; the client's next one waits on the socket.
+	// maxInFlight and maxInFlightBytes limit the outstanding requests of one connection. At the
+	// limit, the server stops reading from the socket.
 	maxInFlight      = 128
 	maxInFlightBytes = 64 << 20
 )
 
-// transmission is the request phase of one connection.
+// transmission is the state of one connection in the transmission phase.
 type transmission struct {
 	conn    net.Conn
 	export  *served
 	agreed  extensions
-	starter Starter // nil: the Device is none
+	starter Starter // nil unless the Device implements it
 	room    room
 	out     replies
 	tasks   sync.WaitGroup
 }
 
-// transmit serves requests until the client disconnects or the connection
-// fails, then waits for those under way.
+// transmit serves requests until the client disconnects or the connection fails, then waits for the
+// requests in flight.
 func transmit(conn net.Conn, export *served, agreed extensions) error {
 	conn = wire.New(conn)
 	t := &transmission{conn: conn, export: export, agreed: agreed, out: replies{conn: conn}}
@@ -61,7 +61,7 @@ func transmit(conn net.Conn, export *served, agreed extensions) error {
 	}
 }
 
-// accept takes the payload of a request and starts it.
+// accept reads a request's payload and starts the request.
 func (t *transmission) accept(r request, in *bufio.Reader) error {
 	if r.payload() > maxRequest {
 		return fmt.Errorf("nbd write of %d bytes: %w", r.length, errProtocol)
@@ -90,8 +90,8 @@ func (t *transmission) accept(r request, in *bufio.Reader) error {
 	return nil
 }
 
-// run executes one request on the Device and answers it. A failing answer ends
-// the connection, which the reading side notices.
+// run executes one request on the Device and sends the reply. If sending fails, the connection is
+// closed, which stops the read loop.
 func (t *transmission) run(r request, buf []byte) {
 	number := uint32(r.check(t.export.Device.Size()))
 	var data []byte
@@ -114,7 +114,7 @@ func (t *transmission) run(r request, buf []byte) {
 	t.answer(r, number, data)
 }
 
-// answer sends the reply to a request. data must be empty if number is an error.
+// sendReply sends the reply to a request. data must be empty if errCode is not zero.
 func (t *transmission) answer(r request, number uint32, data []byte) {
 	var space [maxReplyHeader]byte
 	header := space[:0]
@@ -148,7 +148,7 @@ func (t *transmission) execute(r request, buf []byte) error {
 	case cmdTrim:
 		err = device.Discard(off, int64(r.length), false)
 	case cmdWriteZeroes:
-		// Zeroing a Device is always fast, so FAST_ZERO needs no refusal.
+		// Zeroing a Device is always fast, so FAST_ZERO is never refused.
 		err = device.Discard(off, int64(r.length), true)
 	case cmdFlush:
 		return device.Flush()
@@ -159,8 +159,8 @@ func (t *transmission) execute(r request, buf []byte) error {
 	return err
 }
 
-// replies writes replies. Those that come while one is being written
-// leave together.
+// replyWriter serializes replies. Replies that arrive during a write are batched into the next
+// write.
 type replies struct {
 	conn net.Conn
 
@@ -178,7 +178,7 @@ func (o *replies) send(header, data []byte) error {
 	if o.idle.L == nil {
 		o.idle.L = &o.mu
 	}
-	if len(data) > 0 { // its bytes are not copied: it waits for its turn
+	if len(data) > 0 { // data is not copied, so wait to become the writer
 		for o.writing {
 			o.idle.Wait()
 		}
@@ -208,7 +208,7 @@ func (o *replies) send(header, data []byte) error {
 	return o.err
 }
 
-// room counts requests and payload bytes in flight.
+// inFlightLimiter limits the number and payload size of the requests in flight.
 type room struct {
 	mu    sync.Mutex
 	freed sync.Cond

@@ -2,7 +2,7 @@ package nbd
 
 import "fmt"
 
-// maxTrim is the longest range of one request; QEMU refuses 2 GiB and more.
+// maxTrim is the longest range of one trim request. QEMU refuses 2 GiB or more.
 const maxTrim = 1 << 30
 
 // Trim discards a range of a writable export.

@@ -8,35 +8,36 @@ import (
 	"sync"
 )
 
-// Starter is a Device whose writes go on by themselves: no goroutine waits for one,
-// and a long one is handed on while the rest of it is still being read.
+// AsyncWriter is a Device with asynchronous writes. No goroutine waits for such a write, and the
+// first pieces of a long write are submitted while the rest is still being received.
 type Starter interface {
-	// StartWrite begins to store p at off. It calls done once, from any goroutine,
-	// maybe before it returns; p is the Device's until then. While it does not
-	// return the connection's next bytes are not read.
+	// StartWrite starts writing p at offset off. It calls done exactly once, from any goroutine,
+	// possibly before it returns. The Device owns p until then. The server does not read from the
+	// connection while StartWrite blocks.
 	StartWrite(p []byte, off int64, done func(error))
 }
 
-// pieceSize is how much of a long write is read before it is handed on, in bytes.
+// pieceSize is the number of bytes of a long write that are received before they are submitted.
 const pieceSize = 256 << 10
 
-// starts says whether a request is handed on while it is read.
+// isAsyncWrite reports whether a request is a valid write without flags that can go to the
+// AsyncWriter.
 func (t *transmission) starts(r request) bool {
 	return t.starter != nil && r.kind == cmdWrite && r.flags == 0 && r.check(t.export.Device.Size()) == 0 && !t.export.ReadOnly
 }
 
-// writing is a write whose pieces are under way.
+// asyncWrite tracks a write whose pieces are in flight.
 type writing struct {
 	t *transmission
 	r request
 
 	mu    sync.Mutex
-	parts int // under way, and one for what is still being read
+	parts int // pieces in flight, plus one while receiving
 	cut   bool
-	err   error // the first
+	err   error // the first error
 }
 
-// start reads the payload of a write, and hands it on piece by piece.
+// startAsyncWrite receives the payload of a write and submits it piece by piece.
 func (t *transmission) start(r request, in *bufio.Reader) error {
 	size := r.payload()
 	t.room.take(size)
@@ -65,7 +66,7 @@ func (t *transmission) start(r request, in *bufio.Reader) error {
 	return nil
 }
 
-// part is the end of one part; that of the last one answers.
+// finishPart records the completion of one part. The last completion sends the reply.
 func (w *writing) part(err error) {
 	w.mu.Lock()
 	if w.err == nil {

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// piece is a part of a write that a starting device was given.
+// piece is one part of a write that was submitted to an asyncDevice.
 type piece struct {
 	off  int64
 	data []byte
 	done func(error)
 }
 
-// starting is a device whose writes end when a test says so.
+// asyncDevice is an AsyncWriter whose writes complete when the test calls done.
 type starting struct {
 	*memory
 	begun chan piece
@@ -41,7 +41,7 @@ func (s *starting) next(t *testing.T) piece {
 func TestLongWriteIsHandedOnWhileItIsRead(t *testing.T) {
 	const size = 2*pieceSize + 100
 	for name, c := range map[string]struct {
-		fail error // of the second piece
+		fail error // result of the second piece
 		want syscall.Errno
 	}{"good": {}, "failed": {syscall.ENOSPC, syscall.ENOSPC}} {
 		t.Run(name, func(t *testing.T) {
@@ -50,7 +50,7 @@ func TestLongWriteIsHandedOnWhileItIsRead(t *testing.T) {
 			enter(t, conn)
 			data := pattern(size, 3)
 			ask(t, conn, request{kind: cmdWrite, handle: 7, offset: 512, length: size}, data[:pieceSize])
-			pieces := []piece{disk.next(t)} // though the rest is not there yet
+			pieces := []piece{disk.next(t)} // submitted before the rest is sent
 			if _, err := conn.Write(data[pieceSize:]); err != nil {
 				t.Fatal(err)
 			}
@@ -95,8 +95,8 @@ func TestHangupOfAPieceGivesNoAnswer(t *testing.T) {
 	}
 }
 
-// Of a write that is cut off a part may be under way: nothing of the next
-// connection lands before it has.
+// TestExclusiveWaitsForTruncatedWrite checks that the next connection's writes wait for the
+// in-flight piece of a truncated write.
 func TestExclusiveWaitsForAPieceOfTheOneBefore(t *testing.T) {
 	disk := newStarting(1 << 20)
 	path := serve(t, map[string]Export{"d": {Device: disk, Exclusive: true}})
@@ -120,7 +120,8 @@ func TestExclusiveWaitsForAPieceOfTheOneBefore(t *testing.T) {
 	}
 }
 
-// What is not a plain write inside of the export goes the way of all requests.
+// TestOnlyPlainWritesAreAsync checks that FUA, out-of-range and read-only writes take the
+// synchronous path.
 func TestOnlyPlainWritesAreHandedOn(t *testing.T) {
 	disk := newStarting(4096)
 	path := serve(t, map[string]Export{"d": {Device: disk}, "r": {Device: disk, ReadOnly: true}})
