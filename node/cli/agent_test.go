@@ -22,14 +22,14 @@ import (
 	"vmctl/vm"
 )
 
-// agent answers every call with the same and notes what it was asked.
+// fakeAgent returns the same response to every request and records the requests.
 type agent struct {
 	mu     sync.Mutex
 	calls  []string
 	body   string
 	answer any
 	status int
-	open   atomic.Int32 // connections
+	open   atomic.Int32 // number of connections opened
 }
 
 func (a *agent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -42,7 +42,7 @@ func (a *agent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(answer)
 }
 
-// agentAt makes VMCTL_SOCKET lead to an agent that is served by handler.
+// serveAgent serves handler on a Unix socket and points VMCTL_SOCKET at that socket.
 func agentAt(t *testing.T, handler http.Handler, state func(net.Conn, http.ConnState)) {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "s")
@@ -73,7 +73,8 @@ var exampleVM = api.VM{
 	CPUs: 2, Memory: "1GiB", Spec: map[string]any{"name": "web", "cpus": 2},
 }
 
-// TestWarnedOnce: a guest that is created and started at once is warned of once.
+// TestCreateAndStartWarnsOnce checks that `vm create --start` prints a warning once, although both
+// API calls return it.
 func TestWarnedOnce(t *testing.T) {
 	v := exampleVM
 	v.Warnings = []string{"web has 4 CPUs"}
@@ -83,7 +84,8 @@ func TestWarnedOnce(t *testing.T) {
 	}
 }
 
-// TestNoSlowdownIsTheDefault: a limit that was set can be taken back.
+// TestMaxSlowdownAcceptsZero checks that --max-slowdown 0 reaches the agent, so that a limit can be
+// reset to its default.
 func TestNoSlowdownIsTheDefault(t *testing.T) {
 	a := startAgent(t, exampleVM)
 	if code, _, stderr := run("", "vm", "set", "web", "--max-slowdown", "0"); code != 0 || !strings.Contains(a.body, "max_slowdown: 0") {
@@ -91,7 +93,8 @@ func TestNoSlowdownIsTheDefault(t *testing.T) {
 	}
 }
 
-// TestShownIsCreated: what show prints of a spec, create reads.
+// TestShowOutputIsValidSpec checks that `vm create -f` accepts the table and JSON output of `vm
+// show`.
 func TestShownIsCreated(t *testing.T) {
 	off := false
 	spec := vm.Spec{
@@ -161,7 +164,7 @@ func TestCreateSendsASpec(t *testing.T) {
 	golden.Compare(t, "create.golden", sent.String())
 }
 
-// Whatever is asked for as JSON is JSON, and nothing but it.
+// TestJSONOutput checks that --output json prints valid JSON and nothing else.
 func TestJSONOutput(t *testing.T) {
 	lists := map[string]any{
 		"vm ls": []api.VM{exampleVM}, "status": api.Status{Summary: "s", VMs: []api.VM{exampleVM}}, "node status": api.Status{},
@@ -224,7 +227,7 @@ func TestWait(t *testing.T) {
 	}
 }
 
-// What is waited for is what a wait in vain speaks of.
+// TestWaitForAReplica checks that a timeout of --state synced describes the replica.
 func TestWaitForAReplica(t *testing.T) {
 	for say, v := range map[string]api.VM{
 		"it is running, its replica resync 40 %": {State: "running", Protection: api.Protection{Level: "resume"}, Replica: &api.Replica{State: "resync", Progress: 0.4}},
@@ -238,7 +241,7 @@ func TestWaitForAReplica(t *testing.T) {
 	}
 }
 
-// A guest that was made and does not start is there all the same.
+// TestCreateThatDoesNotStart checks that a failed start reports that the guest was still created.
 func TestCreateThatDoesNotStart(t *testing.T) {
 	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/start") {
@@ -254,7 +257,8 @@ func TestCreateThatDoesNotStart(t *testing.T) {
 	}
 }
 
-// TestNumbersInWords: one thing is not spoken of as of several.
+// TestSingularAndPlural checks the grammar of messages that contain counts or a time that may be
+// "never".
 func TestNumbersInWords(t *testing.T) {
 	one := api.Stay{VM: "db", Reason: "r"}
 	for _, c := range []struct {
@@ -281,9 +285,10 @@ func TestNumbersInWords(t *testing.T) {
 	}
 }
 
-// An agent that never answers holds no command beyond its time or a signal.
+// TestInterrupted checks that an unresponsive agent cannot block a command beyond its timeout or a
+// signal.
 func TestInterrupted(t *testing.T) {
-	opened, left := make(chan struct{}), make(chan struct{}) // a console
+	opened, left := make(chan struct{}), make(chan struct{}) // track the console connection
 	silent := func(w http.ResponseWriter, r *http.Request) {
 		if !strings.HasSuffix(r.URL.Path, "/console") {
 			<-r.Context().Done()
@@ -305,7 +310,7 @@ func TestInterrupted(t *testing.T) {
 	if code, _, stderr := run("", "vm", "wait", "web", "--timeout", "100ms"); code != 1 || !strings.Contains(stderr, "did not answer") {
 		t.Errorf("wait: exit code %d, %s", code, stderr)
 	}
-	caught := make(chan os.Signal, 100) // the test itself is not to end
+	caught := make(chan os.Signal, 100) // keeps SIGINT from killing the test
 	signal.Notify(caught, os.Interrupt)
 	defer signal.Stop(caught)
 	pipe, keep, err := os.Pipe()
@@ -319,11 +324,11 @@ func TestInterrupted(t *testing.T) {
 		if line == "vm console web" {
 			<-opened
 		}
-		for code := -1; code < 0; { // until the command listens for signals the test does
+		for code := -1; code < 0; { // repeat until the command has installed its signal handler
 			if err := syscall.Kill(os.Getpid(), syscall.SIGINT); err != nil {
 				t.Fatal(err)
 			}
-			<-caught // a late signal would end the next command before it begins
+			<-caught // a late signal would interrupt the next command
 			select {
 			case code = <-done:
 				if code != want {
@@ -336,7 +341,8 @@ func TestInterrupted(t *testing.T) {
 	<-left
 }
 
-// What did not work is on the screen and in the exit code.
+// TestNodeProblemsAreReported checks that problems appear in the output and, where the command
+// failed, in the exit code.
 func TestNodeService(t *testing.T) {
 	for line, c := range map[string]struct {
 		answer any

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cliTerminal gives both ends of one: what a person has, and what a program has.
+// openPTY opens a pseudo-terminal and returns the user's end and the program's end.
 func cliTerminal(t *testing.T) (person, program *os.File) {
 	t.Helper()
 	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
@@ -38,7 +38,8 @@ func cliTerminal(t *testing.T) (person, program *os.File) {
 	return person, program
 }
 
-// TestCtrlCAsks: a move goes on while its user is asked whether he means it.
+// TestCtrlCAsksForConfirmation checks that a migration continues until the user confirms the
+// cancellation.
 func TestCtrlCAsks(t *testing.T) {
 	ended := make(chan struct{})
 	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -47,7 +48,7 @@ func TestCtrlCAsks(t *testing.T) {
 		<-r.Context().Done()
 		close(ended)
 	}), nil)
-	caught := make(chan os.Signal, 10) // the test itself is not to end
+	caught := make(chan os.Signal, 10) // keeps SIGINT from killing the test
 	signal.Notify(caught, os.Interrupt)
 	defer signal.Stop(caught)
 	person, program := cliTerminal(t)
@@ -90,7 +91,8 @@ func readUntil(t *testing.T, from *bufio.Reader, word string) (said string) {
 	return said
 }
 
-// TestQuestionStays: progress does not erase the question, and no warning is lost for that.
+// TestProgressDoesNotErasePrompt checks that progress is suppressed while the prompt is open, and
+// that no warning is lost as a result.
 func TestQuestionStays(t *testing.T) {
 	asked := make(chan struct{})
 	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -2,18 +2,19 @@ package cli
 
 import "strings"
 
-// profile has settings by their names in lower case.
+// awsProfile holds the settings of one AWS profile, keyed by lower-case name.
 type profile map[string]string
 
-// unnamed is the profile of the lines before the first section, as in a file for a shell.
+// unnamedProfile is the profile that holds the lines before the first section header, as in a file
+// of shell variables.
 const unnamed = ""
 
-// awsconfigParse reads a credentials file or, with config, a config file, where only "[default]" and
-// "[profile NAME]" are profiles.
+// parseAWSProfiles parses an AWS credentials file, or a config file if isConfig is set. In a config
+// file, only the sections "[default]" and "[profile NAME]" are profiles.
 func awsconfigParse(text string, config bool) map[string]profile {
 	profiles := map[string]profile{}
 	name, wanted := unnamed, !config
-	nestedBelow := -1 // the indentation of a line such as "s3 =", whose settings are not the profile's
+	nestedBelow := -1 // indentation of a line such as "s3 =", whose nested settings are skipped
 	for raw := range strings.Lines(text) {
 		line := strings.TrimSpace(raw)
 		indent := len(raw) - len(strings.TrimLeft(raw, " \t"))
@@ -46,7 +47,8 @@ func awsconfigParse(text string, config bool) map[string]profile {
 	return profiles
 }
 
-// section returns the name in a section's header, and whether the section is a profile.
+// parseAWSSection returns the name in a section header and reports whether the section is a
+// profile.
 func section(line string, config bool) (string, bool) {
 	header, _, closed := strings.Cut(line[1:], "]")
 	words := strings.Fields(header)

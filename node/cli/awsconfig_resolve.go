@@ -13,22 +13,24 @@ import (
 	"vmctl/vm/parse"
 )
 
-// Options are what the command line says. They take precedence over everything else.
+// awsOptions holds the S3 settings given on the command line. They take precedence over all other
+// sources.
 type Options struct {
-	File    string // with the access key, in place of the environment's key and ~/.aws/credentials
+	File    string // credentials file; overrides the environment's key and ~/.aws/credentials
 	Profile string
 	Region  string
 	CAFile  string
 	Getenv  func(string) string
 }
 
-// Settings are what a bucket is opened with.
+// awsSettings holds the resolved settings needed to open a bucket.
 type Settings struct {
 	AccessKey, SecretKey, SessionToken string
 	Region, CAFile, Endpoint           string
 }
 
-// Resolve returns the settings. The three parts of an access key always come from one source.
+// resolveAWSSettings combines the options, the environment and the AWS profiles. The access key ID,
+// secret key and session token always come from the same source.
 func Resolve(o Options) (Settings, error) {
 	env := profile{}
 	for _, name := range []string{"aws_access_key_id", "aws_secret_access_key", "aws_session_token", "aws_security_token"} {
@@ -36,7 +38,7 @@ func Resolve(o Options) (Settings, error) {
 	}
 	fromEnv := o.File == "" && o.Profile == "" && env.hasKey()
 	name, credentials, config, err := o.profiles()
-	if err != nil && !fromEnv { // the environment suffices without ~/.aws
+	if err != nil && !fromEnv { // a key in the environment does not need ~/.aws
 		return Settings{}, err
 	}
 	key, source := credentials, fmt.Sprintf("profile %q", name)
@@ -64,7 +66,7 @@ func Resolve(o Options) (Settings, error) {
 	}
 	complete := s.AccessKey != "" && s.SecretKey != ""
 	for _, way := range []string{"role_arn", "sso_session", "sso_start_url", "credential_process"} {
-		// With a role, a key in the profile is only what the role is assumed with.
+		// If the profile names a role, its key only serves to assume that role.
 		if !fromEnv && setting(way) != "" && (!complete || way == "role_arn" && (o.File == "" || credentials[way] != "")) {
 			return Settings{}, fmt.Errorf("%s gets its access key by %s, which vmctl does not support: give a key that does not expire, "+
 				"or the output of `aws configure export-credentials --format env` with --credentials FILE", source, way)
@@ -85,7 +87,8 @@ func Resolve(o Options) (Settings, error) {
 
 func (p profile) hasKey() bool { return p["aws_access_key_id"]+p["aws_secret_access_key"] != "" }
 
-// profiles returns the chosen profile from the credentials file and from the config file.
+// loadProfile returns the selected profile's name and its sections of the credentials file and the
+// config file.
 func (o Options) profiles() (name string, credentials, config profile, err error) {
 	asked := cmp.Or(o.Profile, o.Getenv("AWS_PROFILE"), o.Getenv("AWS_DEFAULT_PROFILE"))
 	name = cmp.Or(asked, "default")
@@ -98,7 +101,7 @@ func (o Options) profiles() (name string, credentials, config profile, err error
 		if all[unnamed].hasKey() || len(all) == 0 || len(all) == 1 && all[unnamed] != nil {
 			return unnamed, all[unnamed], nil, nil
 		}
-		if asked == "" && len(all) == 1 { // the file leaves no doubt
+		if asked == "" && len(all) == 1 { // use the file's only profile
 			name = slices.Collect(maps.Keys(all))[0]
 		}
 	}

@@ -34,7 +34,7 @@ func TestResolve(t *testing.T) {
 	for _, test := range []struct {
 		env     string
 		options Options
-		want    string // key, secret, token, region and CA; or a part of the error
+		want    string // key, secret, token, region and CA, or a substring of the error
 	}{
 		{"", Options{}, "D|d||r-default|"},
 		{"", Options{File: "~/.aws/credentials"}, "D|d||r-default|"},
@@ -74,7 +74,7 @@ func TestResolve(t *testing.T) {
 	}
 }
 
-// FuzzParse: what stands before a profile never changes the key that the profile gives itself.
+// FuzzParse checks that no preceding text can change the key that a profile sets.
 func FuzzParse(f *testing.F) {
 	for _, text := range files {
 		f.Add(text, false)

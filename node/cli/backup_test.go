@@ -9,7 +9,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestBucketNeedsAnAccessKey, and a file with one is read as others write it.
+// TestBucketNeedsAnAccessKey checks that adding a bucket requires an access key, and that
+// --credentials accepts both profile and shell syntax.
 func TestBucketNeedsAnAccessKey(t *testing.T) {
 	t.Setenv("VMCTL_SOCKET", filepath.Join(t.TempDir(), "none"))
 	withoutAWS(t)
@@ -35,7 +36,7 @@ func TestBucketNeedsAnAccessKey(t *testing.T) {
 	}
 }
 
-// TestKeyFile is for its owner alone, and never written over.
+// TestKeyFile checks that a key file is readable only by its owner and is never overwritten.
 func TestKeyFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "key")
 	if err := WriteKey(path, "secret"); err != nil {
@@ -58,7 +59,8 @@ func TestKeepText(t *testing.T) {
 	}
 }
 
-// TestKeyFileThatIsNotThere is no wrong key: its name may be mistyped.
+// TestMissingKeyFile checks that a missing key file, whose name may be mistyped, is reported as
+// missing and not only as a wrong key.
 func TestKeyFileThatIsNotThere(t *testing.T) {
 	a := startAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": "wrong key: the repository is sealed, and no key was given"}})
 	a.status = 400
@@ -68,7 +70,7 @@ func TestKeyFileThatIsNotThere(t *testing.T) {
 	}
 }
 
-// TestInit adds a place, and stores its key where the user says.
+// TestBackupInit checks that `backup init` adds a target and writes its key to --key-file.
 func TestInit(t *testing.T) {
 	a := startAgent(t, api.BackupPlace{Name: "nas", New: true, Key: "ABCD-EFGH"})
 	file := filepath.Join(t.TempDir(), "key")
@@ -81,7 +83,7 @@ func TestInit(t *testing.T) {
 	}
 }
 
-// TestReadOnlyPlace is not called ready.
+// TestReadOnlyTarget checks that a read-only target is not listed as ready.
 func TestReadOnlyPlace(t *testing.T) {
 	startAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Sealed: true, ReadOnly: true, Backups: 3}})
 	if _, out, stderr := run("", "backup", "place", "ls"); !strings.Contains(out, "READ-ONLY") || strings.Contains(out, "ready") {

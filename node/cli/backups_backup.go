@@ -13,7 +13,7 @@ import (
 	"vmctl/node/api"
 )
 
-// Command is the group of verbs.
+// backupCommand returns the `vmctl backup` command group.
 func Command() *cli.Command {
 	return Group("backup", "keep guests in other places, and bring them back",
 		backupsAddCommand("init", "begin: the same as 'vmctl backup place add'"), backupPlaceCommand(), backupRunCommand(), backupListCommand(),
@@ -22,7 +22,8 @@ func Command() *cli.Command {
 
 func backups(c *cli.Context) api.BackupClient { return api.BackupClient{Client: Client(c)} }
 
-// backingUp shows how far something done with a backup is, on a terminal.
+// backupProgress returns a callback that shows the progress of a backup operation on a terminal,
+// and a function that clears the progress line.
 func backingUp(c *cli.Context) (each func(api.BackupWork) error, done func()) {
 	say, done := Working(c)
 	return func(w api.BackupWork) error { return say(w.SnapshotWork) }, done
@@ -82,7 +83,7 @@ func backupRun(c *cli.Context) error {
 		if err != nil && len(names) == 1 {
 			return err
 		}
-		if err != nil { // the others are backed up all the same
+		if err != nil { // continue with the remaining guests
 			Report(err, c.App.ErrWriter)
 			failed = api.Errorf(api.AsError(err).Code, "not all guests were backed up")
 			continue
@@ -100,8 +101,7 @@ func backupRun(c *cli.Context) error {
 	return failed
 }
 
-// ShortID is as much of one as people need.
-// ShortID is as much of a backup's ID as people need.
+// shortID abbreviates a backup or origin ID for display.
 func ShortID(id string) string { return id[:min(len(id), 8)] }
 
 func backupListCommand() *cli.Command {
@@ -146,7 +146,8 @@ func backupList(c *cli.Context) error {
 	})
 }
 
-// originText names the origin of a backup. That of another cluster has its ID, because names may repeat.
+// originText formats the origin of a backup. Another cluster is shown with its ID, because cluster
+// names are not unique.
 func originText(b api.Backup) string {
 	switch {
 	case !b.Foreign:
@@ -215,7 +216,7 @@ func backupRestore(c *cli.Context) error {
 	})
 }
 
-// Age is how old the newest backup of a guest is, and that of those that were tried.
+// backupAgeText formats the age of a guest's newest backup and the result of the last restore test.
 func Age(b *api.GuestBackup) string {
 	switch {
 	case b != nil && b.Time == nil && b.Unscheduled:
@@ -233,7 +234,7 @@ func Age(b *api.GuestBackup) string {
 	return Ago(b.AgeSeconds) + ", tried one of " + Ago(&tried)
 }
 
-// Text says which backups of a guest there are.
+// backupSummaryText formats a guest's backup status for `vmctl vm show`.
 func Text(b api.GuestBackup) string {
 	text := Age(&b)
 	if b.Place != "" {

@@ -15,15 +15,15 @@ import (
 	"vmctl/vm/parse"
 )
 
-// bucketSettings puts all that opens a bucket into the request. The agents of both nodes talk to
-// the server, and they see neither this user's environment nor these files.
+// addBucketSettings adds everything needed to open a bucket to the request. The agents of both
+// nodes connect to the S3 server, and they cannot see this user's environment or files.
 func bucketSettings(c *cli.Context, options *api.BackupPlaceOptions) error {
 	s, err := Resolve(Options{File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv})
 	if err != nil {
 		return Wrong(c, "%v", err)
 	}
 	options.AccessKey, options.SecretKey, options.SessionToken, options.Region = s.AccessKey, s.SecretKey, s.SessionToken, s.Region
-	if path, ok := strings.CutPrefix(options.URL, "s3://"); ok { // the AWS CLI's form, which names no server
+	if path, ok := strings.CutPrefix(options.URL, "s3://"); ok { // AWS CLI syntax, without an endpoint
 		options.URL = "s3:" + strings.TrimRight(cmp.Or(s.Endpoint, amazon(s.Region)), "/") + "/" + path
 	}
 	if s.CAFile != "" && !strings.HasPrefix(options.URL, "s3:http://") {
@@ -44,8 +44,8 @@ func amazon(region string) string {
 	return "https://s3." + region + ".amazonaws.com"
 }
 
-// readCA returns the certificates of a PEM file, and no key that lies beside them. Of a large
-// bundle it returns those that this host does not trust anyway.
+// readCA returns the certificates in a PEM file and drops any private keys. If the file is too
+// large to send, readCA also drops the certificates that this host already trusts.
 func readCA(path string) (string, error) {
 	data, err := parse.ReadFile(path)
 	if err != nil {

@@ -25,7 +25,8 @@ func backupPlaceCommand() *cli.Command {
 	})
 }
 
-// backupsAddCommand has two names: other backup programs call it init.
+// targetAddCommand returns the command that adds a backup target. It is registered under two names,
+// because other backup tools call this step "init".
 func backupsAddCommand(name, usage string) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: usage, ArgsUsage: "NAME dir:PATH|s3:URL",
@@ -61,7 +62,7 @@ func placeAdd(c *cli.Context) error {
 		}
 		options.LimitBytes = int64(limit)
 	}
-	if path, ok := strings.CutPrefix(options.URL, "dir:"); ok && !filepath.IsAbs(path) { // the agent is elsewhere
+	if path, ok := strings.CutPrefix(options.URL, "dir:"); ok && !filepath.IsAbs(path) { // the agent has a different working directory
 		if path, err = filepath.Abs(path); err != nil {
 			return Wrong(c, "%v", err)
 		}
@@ -94,7 +95,7 @@ func placeAdd(c *cli.Context) error {
 	}
 	stored := false
 	if file != "" && place.Key != "" {
-		if err := WriteKey(file, place.Key); err != nil { // it is shown below, and never again
+		if err := WriteKey(file, place.Key); err != nil { // not fatal: the key is still printed below, this one time
 			fmt.Fprintf(Harmless(c.App.ErrWriter), "vmctl: warning: the key could not be stored: %v\n", err)
 		} else {
 			stored = true
@@ -112,7 +113,8 @@ func placeAdd(c *cli.Context) error {
 	})
 }
 
-// WriteKey makes a file that only its owner can read.
+// writeKeyFile writes the key to a new file that only its owner can read. It fails if the file
+// exists.
 func WriteKey(path, key string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"vmctl/node/api"
 )
 
-// keepFlags say how many backups of a guest stay.
+// retentionFlags returns the --keep-* flags, which set how many backups of a guest are retained.
 func keepFlags() (flags []cli.Flag) {
 	for _, f := range [][2]string{
 		{"last", "keep the last `N` backups of each guest"}, {"hourly", "keep the last one of each of the last `N` hours that have any"},
@@ -33,7 +33,7 @@ func keepOf(c *cli.Context) (keep api.BackupKeep, err error) {
 	return keep, nil
 }
 
-// Keep says which backups are kept.
+// retentionText formats a retention policy, such as "3 last, all weekly".
 func Keep(k api.BackupKeep) string {
 	var words []string
 	for _, rule := range []struct {
@@ -53,7 +53,8 @@ func Keep(k api.BackupKeep) string {
 	return strings.Join(words, ", ")
 }
 
-// isPlan says whether backups are to be made by themselves, not now.
+// hasScheduleFlags reports whether the command sets a backup schedule instead of running a backup
+// now.
 func isPlan(c *cli.Context) bool {
 	for _, flag := range append(keepFlags(), &cli.StringFlag{Name: "schedule"}) {
 		if c.IsSet(flag.Names()[0]) {

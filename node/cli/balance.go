@@ -12,7 +12,7 @@ import (
 	"vmctl/vm/parse"
 )
 
-// BalanceCommand is `vmctl balance`.
+// balanceCommand returns `vmctl balance`.
 func BalanceCommand() *cli.Command {
 	command := Group("balance", "say which guest should move because of load; spread a service over guests", serviceCommand())
 	command.Flags = []cli.Flag{&cli.StringFlag{Name: "auto", Usage: "have such moves made by themselves: `on` or off", DefaultText: "unchanged"}}

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// TestBalance: what the commands ask of an agent, and what people read of its answers.
+// TestBalance checks the requests that the balance commands send and how they print the responses.
 func TestBalance(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", socket)

@@ -12,7 +12,8 @@ import (
 	"vmctl/node/api"
 )
 
-// withoutAWS hides the AWS settings of whoever runs the test, and returns an empty home.
+// withoutAWS hides the AWS settings of the user who runs the test, and returns an empty home
+// directory.
 func withoutAWS(t *testing.T) string {
 	for _, variable := range os.Environ() {
 		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
@@ -24,7 +25,8 @@ func withoutAWS(t *testing.T) string {
 	return home
 }
 
-// TestBucketSettingsReachTheAgent: the agent sees neither the user's environment nor the user's files.
+// TestBucketSettingsReachTheAgent checks that the request carries all bucket settings, because the
+// agent cannot see the user's environment or files.
 func TestBucketSettingsReachTheAgent(t *testing.T) {
 	server := httptest.NewTLSServer(nil)
 	server.Close()

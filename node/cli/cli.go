@@ -13,8 +13,7 @@ import (
 // version is set by the linker.
 var version = "dev"
 
-// defaultRuntimeDir holds the sockets; defaultStateDir everything that must
-// outlive a reboot.
+// defaultRuntimeDir holds the sockets. defaultStateDir holds everything that must survive a reboot.
 const (
 	defaultRuntimeDir = "/run/vmctl"
 	defaultStateDir   = "/var/lib/vmctl"
@@ -25,7 +24,7 @@ const (
 func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	context.AfterFunc(ctx, stop) // a second signal kills the process immediately
 	stdout, stderr = Protect(stdout, false), Protect(stderr, true)
 	app := newApp(stdin, stdout, stderr)
 	words, err := Arrange(app, args)
@@ -62,17 +61,17 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		HideHelpCommand:        true,
 		UseShortOptionHandling: false,
 		EnableBashCompletion:   true,
-		// Values have commas in them.
+		// Flag values may contain commas.
 		DisableSliceFlagSeparator: true,
-		ExitErrHandler:            func(*cli.Context, error) {}, // report does it
+		ExitErrHandler:            func(*cli.Context, error) {}, // reportError handles errors
 		OnUsageError:              UsageError,
 		CommandNotFound:           nil,
 		Action:                    Unknown,
 	}
 }
 
-// checkOutput takes an empty word, as an empty environment variable gives it,
-// for one that was not said.
+// checkGlobalFlags validates --output. It also resets --output and --socket to their defaults if
+// they are empty, which happens when their environment variables are set but empty.
 func checkOutput(c *cli.Context) error {
 	for flag, value := range map[string]string{"output": "table", "socket": defaultRuntimeDir + "/" + socketName} {
 		if c.String(flag) == "" {

@@ -18,7 +18,7 @@ import (
 	"vmctl/vm"
 )
 
-// run is one call of the program, as a shell makes it.
+// run calls Main as a shell would, and returns the exit code and the output.
 func run(stdin string, args ...string) (code int, stdout, stderr string) {
 	var out, problems bytes.Buffer
 	code = Main(append([]string{"vmctl"}, args...), strings.NewReader(stdin), &out, &problems)
@@ -48,7 +48,7 @@ func TestArrange(t *testing.T) {
 		"vm --output json ls":                  "--output json vm ls",
 		"--output json vm ls":                  "--output json vm ls",
 		"vm show web --output=json --socket s": "--output=json --socket s vm show web",
-		// A value is taken as it is, whatever it looks like.
+		// A flag's value is taken literally, even if it looks like a flag.
 		"vm create web --append --quiet":    "vm create --append --quiet web",
 		"vm create web --append -- --start": "vm create --append -- --start web",
 		"vm create web --append=--quiet":    "vm create --append=--quiet web",
@@ -58,18 +58,18 @@ func TestArrange(t *testing.T) {
 		"vm show -- web":                    "vm show web",
 		"vm show -- -- web":                 "vm show -- -- web",
 		"vm rm web -- --force":              "vm rm -- web --force",
-		// Times and switches are said as the parser reads them.
+		// Durations and booleans are normalized for the parser.
 		"vm stop web --timeout 120":                        "vm stop --timeout 2m0s web",
 		"vm wait web --timeout=7d":                         "vm wait --timeout=168h0m0s web",
 		"vm set web --interval 500ms --settle=5m":          "vm set --interval 0.5 --settle=300 web",
 		"vm set web --autostart=on --standby=no --home on": "vm set --autostart=true --standby=false --home on web",
-		// An argument is not taken for a value that is missing.
+		// An argument never becomes the value of a flag that has none.
 		"vm create web --memory": "vm create --memory",
 		"vm wait web --state":    "vm wait --state",
 		"vm ls --output":         "--output",
 		"--socket":               "--socket",
 		"vm create a b --memory": "vm create --memory",
-		// What is unknown is left to the parser.
+		// Unknown flags and commands are left to the parser.
 		"vm show web --nope":               "vm show --nope web",
 		"vm show web --nope=1":             "vm show --nope=1 web",
 		"vm show web --help":               "vm show --help web",
@@ -128,7 +128,7 @@ func TestParseItem(t *testing.T) {
 		{"disk", "path=/dev/a=b", `{"path":"/dev/a=b"}`},
 		{"disk", "1G,preallocate=true", `{"preallocate":true,"size":"1G"}`},
 		{"disk", "1G,preallocate=false", `{"preallocate":false,"size":"1G"}`},
-		{"disk", "bogus=1", `{"bogus":"1"}`}, // the agent knows the words
+		{"disk", "bogus=1", `{"bogus":"1"}`}, // the agent validates the keys
 		{"nic", "user", `{"type":"user"}`},
 		{"nic", "bridge=br0,mac=52:54:00:00:00:01", `{"bridge":"br0","mac":"52:54:00:00:00:01"}`},
 		{"nic", "user,forward=tcp:127.0.0.1:1:2,forward=udp:127.0.0.1:3:4",
@@ -188,7 +188,8 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-// Every command explains itself, and every flag of it is explained.
+// TestHelp compares each command's help with its golden file, and checks that every command and
+// flag is documented.
 func TestHelp(t *testing.T) {
 	var walk func(path []string, commands []*cli.Command)
 	visit := func(path []string, flags []cli.Flag) {
@@ -227,7 +228,7 @@ func TestHelp(t *testing.T) {
 	walk(nil, app.Commands)
 }
 
-// TestAgentText says once that the agent in a guest does not answer.
+// TestGuestAgentText checks that "does not answer" is not repeated for an unresponsive guest agent.
 func TestAgentText(t *testing.T) {
 	for reason, want := range map[string]string{
 		"reach the guest agent: the guest agent does not answer": "does not answer",
@@ -240,7 +241,7 @@ func TestAgentText(t *testing.T) {
 	}
 }
 
-// TestMovedText: only a guest that runs on the peer goes on there.
+// TestPeerStateText checks that only a guest that runs on the peer is reported as continuing there.
 func TestMovedText(t *testing.T) {
 	for state, want := range map[string]string{
 		"": "goes on on the peer", api.MovedStarting: "is starting on the peer", api.MovedStopped: "is stopped and belongs to the peer",
@@ -251,7 +252,8 @@ func TestMovedText(t *testing.T) {
 	}
 }
 
-// TestAlarmNamesItsGuest: two guests in the same trouble are two lines that differ.
+// TestAlarmNamesItsGuest checks that each alarm names its guest, so that the same alarm for two
+// guests gives two distinct lines.
 func TestAlarmNamesItsGuest(t *testing.T) {
 	for text, want := range map[string]string{
 		"its replica is not complete": "web: its replica is not complete",
@@ -268,7 +270,8 @@ func TestAlarmNamesItsGuest(t *testing.T) {
 	}
 }
 
-// TestSpecOfAnyEditor: what "vm show" prints is a spec also where a shell of Windows has kept it.
+// TestSpecInUTF16 checks that `vm show` output is still a valid spec after a Windows shell has
+// saved it as UTF-16 with CRLF.
 func TestSpecOfAnyEditor(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "web.yaml")
 	saved := []byte{0xff, 0xfe}

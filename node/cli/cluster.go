@@ -101,12 +101,13 @@ func clusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 		fmt.Fprintf(w, "witness\t%s\t%s\t%s\t%s\n", x.Name, x.Addr, YesNo(x.Reachable, "yes", "NO"), Ago(x.SeenAgo))
 	case cluster.Mode == "none":
 		fmt.Fprintln(w, "\nno witness: when a node dies, an alarm is raised, but there is no automatic takeover (see `vmctl witness add --help`)")
-	default: // the third vote is no machine
+	default: // fencing or bias is the tiebreaker
 		fmt.Fprintln(w, "\n"+modeText(cluster))
 	}
 }
 
-// capacityText is what a node has, and what it would have to hold alone.
+// capacityText formats a node's CPUs and memory, and the memory that the node needs if its peer
+// fails.
 func capacityText(m api.Member) string {
 	if m.Fits == nil {
 		return "-\t-\t" + Bytes(m.NeededBytes)
@@ -118,8 +119,8 @@ func capacityText(m api.Member) string {
 	return fmt.Sprintf("%d\t%s\t%s%s", m.CPUs, memory, Bytes(m.NeededBytes), YesNo(*m.Fits, "", ", DOES NOT FIT"))
 }
 
-// slow names the nodes of a pair that have fewer CPUs than the guests that they would have
-// without the other one.
+// cpuOvercommitWarnings returns a warning for each node of a pair that would have more virtual CPUs
+// than physical CPUs after a failover.
 func slow(cluster *api.Cluster) (texts []string) {
 	for i := 0; cluster != nil && len(cluster.Members) > 1 && i < len(cluster.Members); i++ {
 		if m := cluster.Members[i]; m.CPUs > 0 && m.NeededCPUs > m.CPUs {
@@ -129,7 +130,7 @@ func slow(cluster *api.Cluster) (texts []string) {
 	return texts
 }
 
-// reachText is whether a member is heard, and what it announced.
+// reachabilityText formats whether a member is reachable, and the state that the member announced.
 func reachText(m api.Member) string {
 	text := YesNo(m.Reachable, "yes", "NO")
 	switch m.State {

@@ -10,7 +10,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestClusterTableTellsTheThirdVote: one that is no witness is not taken for none.
+// TestClusterTableShowsTiebreaker checks that the fence and bias modes are not reported as having
+// no tiebreaker.
 func TestClusterTableTellsTheThirdVote(t *testing.T) {
 	for _, test := range []struct {
 		cluster api.Cluster
@@ -34,7 +35,8 @@ func TestClusterTableTellsTheThirdVote(t *testing.T) {
 	}
 }
 
-// TestTimingText: who has just made leases shorter is told why guests still wait.
+// TestTimingText checks that the text explains why failover is still slow just after the lease was
+// shortened.
 func TestTimingText(t *testing.T) {
 	for takeover, want := range map[float64]string{
 		0.905: "a lease lasts 0.5 s; guests of a node that is silent for 0.9 s are taken over",

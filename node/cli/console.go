@@ -13,7 +13,7 @@ import (
 	"vmctl/node/api"
 )
 
-// escape ends a console: Ctrl-].
+// consoleEscape is the key that disconnects from a serial console: Ctrl-].
 const escape = 0x1d
 
 func vmConsoleCommand() *cli.Command {
@@ -55,7 +55,8 @@ func vmConsoleCommand() *cli.Command {
 	}
 }
 
-// screen carries VNC, in which no byte is an escape, until either end closes.
+// relayVNC connects standard input and output to the guest's VNC server until either side closes.
+// VNC is a binary protocol, so there is no escape key.
 func screen(c *cli.Context, guest string) error {
 	if file, ok := c.App.Reader.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
 		return Wrong(c, "--screen speaks VNC; give a viewer a port with: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --screen'", guest)
@@ -67,7 +68,7 @@ func screen(c *cli.Context, guest string) error {
 	viewing, left := context.WithCancel(c.Context)
 	defer left()
 	context.AfterFunc(viewing, func() { line.Close() })
-	go func() { // ends with the process, as in join
+	go func() { // ends with the process, as in relayConsole
 		_, _ = io.Copy(line, c.App.Reader)
 		left()
 	}()
@@ -77,12 +78,12 @@ func screen(c *cli.Context, guest string) error {
 	return c.Context.Err()
 }
 
-// join copies both ways until the guest's end closes or the user types the
-// escape. The end of a standard input that is a file or a pipe leaves the
-// console open: the answer is still to come.
+// relayConsole copies data in both directions until the guest's side closes or the user types
+// consoleEscape. EOF on a file or pipe leaves the console open, because the guest's reply may still
+// be coming.
 func join(in io.Reader, out io.Writer, line io.ReadWriteCloser) error {
 	left := make(chan struct{})
-	go func() { // ends with the process: a read of a terminal cannot be called off
+	go func() { // ends with the process: a terminal read cannot be cancelled
 		buffer := make([]byte, 4096)
 		for {
 			n, err := in.Read(buffer)

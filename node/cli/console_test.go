@@ -26,7 +26,7 @@ func TestJoinConsole(t *testing.T) {
 		}
 	}
 
-	// The end of the input is not the end of the guest's answer.
+	// EOF on the input does not cut off the guest's reply.
 	here, guest := net.Pipe()
 	go func() {
 		buffer := make([]byte, 10)
@@ -39,7 +39,7 @@ func TestJoinConsole(t *testing.T) {
 		t.Errorf("%q, %v", &out, err)
 	}
 
-	// A reader that fails does not end it, a line that fails does.
+	// A failed connection ends the relay; a failed input alone does not.
 	here, guest = net.Pipe()
 	guest.Close()
 	reader, writer, err := os.Pipe()

@@ -26,7 +26,8 @@ const (
 	configurationSubject = "configuration"
 )
 
-// configuration reads a config file as the agent does.
+// checkConfigFile validates a config file in the same way as the agent, and checks its fence agent
+// and listen address.
 func configuration(file string) doctor.Finding {
 	listen, missing := "", ""
 	err := node.CheckFile(file, func(config *node.Config) {
@@ -54,11 +55,12 @@ func configuration(file string) doctor.Finding {
 	return doctor.Finding{Grade: doctor.Good, Subject: configurationSubject, Found: file + " has no mistakes"}
 }
 
-// resolveBound is how long a name may take.
+// resolveTimeout limits the lookup of a host name.
 const resolveBound = 3 * time.Second
 
-// resolve puts the address in the place of a name, as the agent does when it listens. Many
-// a host has its own name for an address that no other one reaches.
+// resolveListenAddr replaces a host name in listen with its address, as the agent does when it
+// listens. Many hosts resolve their own name to an address that no other host can reach. problem
+// describes a failed lookup.
 func resolve(listen string) (at, wrong string) {
 	host, port, _ := net.SplitHostPort(listen)
 	if _, err := netip.ParseAddr(host); err == nil || host == "" {
@@ -73,8 +75,9 @@ func resolve(listen string) (at, wrong string) {
 	return net.JoinHostPort(found[0], port), ""
 }
 
-// unreachable says why the other host cannot reach this one at an address that is no
-// mistake by itself: the host has another one. Empty: it can, or nobody knows.
+// listenAddrProblem explains why the peer cannot reach a valid listen address: the address is
+// loopback, or is not one of this host's addrs. It returns "" if the address is reachable or cannot
+// be judged.
 func unreachable(listen string, addrs []net.Addr) string {
 	host, _, _ := net.SplitHostPort(listen)
 	ip, err := netip.ParseAddr(host)
@@ -98,10 +101,11 @@ func unreachable(listen string, addrs []net.Addr) string {
 	return fmt.Sprintf("listen: this host does not have the address %s; its addresses are: %s", ip, strings.Join(has, ", "))
 }
 
-// agentBound is how long the agent may take to say what the host's guests need.
+// agentQueryTimeout limits each query that doctor sends to the agent.
 const agentBound = 2 * time.Second
 
-// cpus compares what the pair has with what its guests have. Without an agent there are none.
+// checkCPUOvercommit compares each node's CPUs with the virtual CPUs that it would run after a
+// failover. It returns no findings if the agent does not respond.
 func cpus(c *cli.Context) (findings []doctor.Finding) {
 	ctx, cancel := context.WithTimeout(c.Context, agentBound)
 	defer cancel()
@@ -115,7 +119,7 @@ func cpus(c *cli.Context) (findings []doctor.Finding) {
 	return findings
 }
 
-// watchdogLease compares the cluster's lease with what the agent's watchdog needs.
+// checkWatchdogLease checks that the cluster's lease is long enough for this node's watchdog.
 func watchdogLease(c *cli.Context) []doctor.Finding {
 	ctx, cancel := context.WithTimeout(c.Context, agentBound)
 	defer cancel()

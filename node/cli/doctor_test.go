@@ -26,7 +26,8 @@ func TestDoctor(t *testing.T) {
 	}
 }
 
-// TestUnreachable: a router gives a host another address, and the file has the old one.
+// TestListenAddrProblem checks that doctor detects an unreachable listen address, such as a stale
+// one after a DHCP change.
 func TestUnreachable(t *testing.T) {
 	addrs := []net.Addr{
 		&net.IPNet{IP: net.IPv4(127, 0, 0, 1), Mask: net.CIDRMask(8, 32)},
@@ -44,8 +45,8 @@ func TestUnreachable(t *testing.T) {
 	}
 }
 
-// TestListenByName: a name stands for its address, and for a host's own that is often one
-// which the other host does not reach.
+// TestListenByName checks that a host name is resolved first, because a host's own name often
+// resolves to an address that the peer cannot reach.
 func TestListenByName(t *testing.T) {
 	at, wrong := resolve("localhost:7440")
 	if said := unreachable(at, nil); wrong != "" || !strings.Contains(said, "only this host itself reaches") {
@@ -58,7 +59,8 @@ func TestListenByName(t *testing.T) {
 	}
 }
 
-// TestFenceAgentMissing: an agent that is not installed would be missed when a host dies.
+// TestFenceAgentMissing checks that doctor warns of a missing fence agent before a failover needs
+// it.
 func TestFenceAgentMissing(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "vmctl.yaml")
 	if err := os.WriteFile(file, []byte("name: a\nram-dir: /dev/shm/a\nfence: {agent: fence_nosuch}\n"), 0o600); err != nil {

@@ -12,12 +12,12 @@ import (
 	"vmctl/node/task"
 )
 
-// emptyingLook is how often the agent is asked how far it is.
+// drainPollInterval is how often the agent is polled for the progress of a drain.
 const emptyingLook = 300 * time.Millisecond
 
-// showEmptying says how far a node is that is emptied of its guests, until done is called: in
-// one live line on a terminal, else a line for each step of each guest. Programs that read
-// JSON get the outcome only.
+// showDrainProgress prints the progress of a node drain until done is called. On a terminal it
+// updates one line; otherwise it prints a line for each migration phase of each guest. With JSON
+// output it prints nothing.
 func showEmptying(c *cli.Context) (done func()) {
 	if AsJSON(c) {
 		return func() {}
@@ -27,7 +27,7 @@ func showEmptying(c *cli.Context) (done func()) {
 	stop := task.Start(c.Context, func(ctx context.Context) {
 		task.Every(ctx, emptyingLook, func() {
 			now, err := agent.Emptying(ctx)
-			if err != nil || now.Guests == 0 { // an agent that is older does not say
+			if err != nil || now.Guests == 0 { // older agents do not report progress
 				return
 			}
 			line.Say(emptyingText(now))

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// emptiedAgent empties its node, and is through when it was asked twice how far it is.
+// startDrainingAgent serves a fake agent whose drain finishes after two progress polls.
 func emptiedAgent(t *testing.T) {
 	t.Helper()
 	asked := make(chan struct{}, 2)
@@ -30,8 +30,8 @@ func emptiedAgent(t *testing.T) {
 	}), nil)
 }
 
-// TestEmptyingIsShown: whoever empties a host sees how far that is, and programs that read
-// JSON get what they always got.
+// TestDrainProgress checks that drain progress goes to standard error, one line per phase, and that
+// the result goes to standard output.
 func TestEmptyingIsShown(t *testing.T) {
 	emptiedAgent(t)
 	for _, command := range []string{"node maintenance on", "node shutdown"} {
@@ -43,7 +43,7 @@ func TestEmptyingIsShown(t *testing.T) {
 	}
 }
 
-// TestEmptyingOnATerminal is one line that fits.
+// TestDrainProgressOnTerminal checks that drain progress is a single line that fits the terminal.
 func TestEmptyingOnATerminal(t *testing.T) {
 	emptiedAgent(t)
 	person, program := cliTerminal(t)

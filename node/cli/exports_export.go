@@ -14,7 +14,7 @@ import (
 	"vmctl/node/api"
 )
 
-// Export is `vmctl export`.
+// exportCommand returns `vmctl export`.
 func Export() *cli.Command {
 	return &cli.Command{
 		Name: "export", Usage: "write a guest to one file, for another site or hypervisor, or to a disk", ArgsUsage: "VM [FILE]",
@@ -49,7 +49,8 @@ func exporting(c *cli.Context) (each func(api.ExportWork) error, done func()) {
 	}, func() { line.Say("") }
 }
 
-// here makes a file's name one that the agent, which runs elsewhere, finds.
+// absTransferPath makes an export or import path absolute, because the agent has a different
+// working directory. An empty path stays empty.
 func here(file string) string {
 	absolute, err := filepath.Abs(file)
 	if err != nil || file == "" {
@@ -58,7 +59,8 @@ func here(file string) string {
 	return absolute
 }
 
-// misnamed says why a file would not be what its name promises; empty: it would.
+// exportNameProblem explains why file is not a usable export destination, for example because its
+// extension suggests a format that vmctl does not write. It returns "" if the name is fine.
 func misnamed(file, format string) string {
 	if strings.HasSuffix(file, "/") {
 		return fmt.Sprintf("%s is a directory by its name; give a file in it, such as %[1]sguest.vmctl", file)
@@ -124,7 +126,8 @@ func exportGuest(c *cli.Context) error {
 	})
 }
 
-// exportDevice shows what would be replaced, and asks.
+// exportDevice writes a guest's disk to a block device. Without --force it first shows the device's
+// contents and asks for confirmation.
 func exportDevice(c *cli.Context, vm string, options api.ExportOptions) error {
 	each, done := exporting(c)
 	work, err := Client(c).ExportGuest(c.Context, vm, options, each)

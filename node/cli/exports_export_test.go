@@ -2,7 +2,8 @@ package cli
 
 import "testing"
 
-// TestMisnamed: nobody carries a file to another site that is not what its name says.
+// TestExportNameProblem checks that export rejects a file name that misrepresents the file's
+// format.
 func TestMisnamed(t *testing.T) {
 	for file, want := range map[string]bool{"till.vdi": true, "till.VHD": true, "/mnt/usb/": true, "till.vhdx": false, "till": false, "till.2026": false} {
 		if why := misnamed(file, ""); (why != "") != want {

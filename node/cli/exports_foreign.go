@@ -8,7 +8,7 @@ import (
 	"vmctl/node/api"
 )
 
-// foreignLines say what becomes of a guest from another hypervisor.
+// printImportPlan prints how a guest from another hypervisor will be converted.
 func foreignLines(w io.Writer, work api.ExportWork) {
 	f := work.Foreign
 	from := f.Kind

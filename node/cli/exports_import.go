@@ -15,7 +15,7 @@ import (
 	"vmctl/vm"
 )
 
-// Import is `vmctl import`.
+// importCommand returns `vmctl import`.
 func Import() *cli.Command {
 	return &cli.Command{
 		Name: "import", Usage: "make a guest of a file, also of one from another hypervisor", ArgsUsage: "FILE|DIR|URL|ssh://root@HOST",

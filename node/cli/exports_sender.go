@@ -6,7 +6,8 @@ import (
 	"vmctl/vm/convert"
 )
 
-// Sender answers `vmctl import ssh://...` on the machine that is copied.
+// senderCommand returns the hidden command that serves `vmctl import ssh://...` on the source
+// machine.
 func Sender() *cli.Command {
 	return &cli.Command{
 		Name: "sender", Hidden: true,

@@ -7,14 +7,15 @@ import (
 	"vmctl/node/api"
 )
 
-// fallbackText says what a replica that is not in sync could go back to.
+// fallbackText describes the state that an out-of-sync replica would fall back to if it were
+// promoted.
 func fallbackText(f api.Fallback) string {
 	what := map[string]string{
 		api.FallbackCheckpoint: "its last checkpoint",
 		api.FallbackDisks:      "its disks as they were when they were last complete",
 		api.FallbackNothing:    "disks that mix old and new data, because no older state is kept until the resync is complete",
 	}[f.To]
-	if what == "" { // of a newer node
+	if what == "" { // a value from a newer node
 		what = f.To
 	}
 	if f.Time != nil && f.AgeSeconds != nil {

@@ -6,8 +6,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// guardCommand is the process that is QEMU's parent. The agent starts it;
-// people do not.
+// guardCommand returns the hidden command that runs the guard, QEMU's parent process. Only the
+// agent starts it.
 func guardCommand() *cli.Command {
 	return &cli.Command{
 		Name: "guard", Hidden: true, ArgsUsage: "CONFIG",

@@ -63,7 +63,7 @@ func haCommand() *cli.Command {
 	)
 }
 
-// maxFenceDelay is the longest head start that the lease core takes.
+// maxFenceDelay is the longest fencing delay that the lease core accepts.
 const maxFenceDelay = time.Hour
 
 func haMode(c *cli.Context) error {
@@ -129,7 +129,7 @@ func haTiming(c *cli.Context) error {
 
 func timingText(cluster api.Cluster) string {
 	said := fmt.Sprintf("a lease lasts %g s; guests of a node that is silent for %.1f s are taken over", cluster.LeaseSeconds, cluster.TakeoverSeconds)
-	if cluster.TakeoverSeconds > 1.01*cluster.LeaseSeconds+0.45 { // the wait that belongs to this lease
+	if cluster.TakeoverSeconds > 1.01*cluster.LeaseSeconds+0.45 { // longer than the current lease requires
 		said += fmt.Sprintf(", and sooner when the longer leases have ended, in %.0f s at most", math.Ceil(cluster.TakeoverSeconds))
 	}
 	return said

@@ -9,21 +9,22 @@ import (
 	"vmctl/node/api"
 )
 
-// Reader reads the events of one node, as api.Client does.
+// eventReader reads the events of one node. api.Client.Events is an eventReader.
 type Reader func(ctx context.Context, filter api.EventFilter, each func(api.Event) error) error
 
-// Both reads the events of this node and of the other one as one history, by the
-// times of their clocks.
+// eventMerger merges the event logs of this node and its peer. It orders events by the timestamps
+// of each node's own clock.
 type Both struct {
 	Read Reader
-	// Alone is told why those of the other node are missing.
+	// OnPeerError is called with the reason if the peer's events cannot be read.
 	Alone func(error)
 }
 
-// againAfter is how long the other node is left alone before it is asked anew.
+// peerRetryInterval is the delay before reconnecting to the peer's event stream.
 const againAfter = 2 * time.Second
 
-// Events gives each event that the filter lets through, in their order.
+// Events calls each for every event that matches the filter. Past events are sorted by time. With
+// filter.Follow, new events are then delivered as they arrive, one call at a time.
 func (b Both) Events(ctx context.Context, filter api.EventFilter, each func(api.Event) error) error {
 	here, there := side{read: b.Read, filter: filter}, side{read: b.Read, filter: filter}
 	there.filter.Peer = true
@@ -58,14 +59,14 @@ func (b Both) Events(ctx context.Context, filter api.EventFilter, each func(api.
 	return here.readOn(ctx, true, inTurn)
 }
 
-// side is one node's, read up to an event.
+// eventCursor tracks how far one node's event log has been read.
 type side struct {
 	read   Reader
 	filter api.EventFilter
-	last   uint64 // sequence of that event
+	last   uint64 // sequence number of the last delivered event
 }
 
-// readOn reads on from there.
+// readNew delivers the events after the cursor and advances the cursor.
 func (h *side) readOn(ctx context.Context, follow bool, each func(api.Event) error) error {
 	h.filter.Follow = follow
 	return h.read(ctx, h.filter, func(event api.Event) error {
@@ -77,10 +78,11 @@ func (h *side) readOn(ctx context.Context, follow bool, each func(api.Event) err
 	})
 }
 
-// keepOn follows a node that may go away and come back, until ctx ends.
+// followWithRetry follows a node's events until ctx is done, and reconnects whenever the stream
+// ends.
 func (h *side) keepOn(ctx context.Context, each func(api.Event) error) {
 	for ctx.Err() == nil {
-		_ = h.readOn(ctx, true, each) // it is not there; its events of that time come later
+		_ = h.readOn(ctx, true, each) // the node is unreachable; the retry fetches the missed events
 		select {
 		case <-time.After(againAfter):
 		case <-ctx.Done():

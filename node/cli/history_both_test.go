@@ -13,8 +13,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestEventsOfBothNodes: the histories of two nodes are one, by time. What the other one
-// did while it could not be asked comes when it answers, once.
+// TestEventsOfBothNodes checks that the two event logs are merged by time, and that the events of
+// an unreachable peer are delivered exactly once when the peer returns.
 func TestEventsOfBothNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
@@ -23,7 +23,7 @@ func TestEventsOfBothNodes(t *testing.T) {
 		}
 		here := []api.Event{event("a", 1, 0), event("a", 2, 4)}
 		there := []api.Event{event("b", 1, 1), event("b", 2, 5)}
-		var mu sync.Mutex // of what changes while the events are followed
+		var mu sync.Mutex // guards the variables that change during --follow
 		away := errors.New("it does not answer")
 		read := func(ctx context.Context, filter api.EventFilter, each func(api.Event) error) error {
 			list := here

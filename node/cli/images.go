@@ -14,7 +14,7 @@ import (
 	"vmctl/vm/redact"
 )
 
-// ImagesCommand lists and removes them.
+// imageCommand returns the `vmctl image` command group.
 func ImagesCommand() *cli.Command {
 	return Group("image", "list and remove images that were fetched for guests",
 		&cli.Command{Name: "ls", Usage: "list the images that this node keeps", Action: imagesList},
@@ -54,16 +54,16 @@ func imagesList(c *cli.Context) error {
 	})
 }
 
-// IsURL says whether an image has to be fetched.
+// isHTTPURL reports whether image is an HTTP or HTTPS URL, which must be downloaded.
 func IsURL(image string) bool {
 	return strings.HasPrefix(image, "https://") || strings.HasPrefix(image, "http://")
 }
 
-// ImagesResolve has the node fetch the images that a spec names by their addresses, and names the files
-// in their place. The checksum is that of the first.
+// downloadSpecImages asks the agent to download each image that the spec gives as a URL, and
+// returns the spec with local paths instead. The checksum applies to the first download.
 func ImagesResolve(c *cli.Context, spec []byte, checksum string) ([]byte, error) {
 	var document yaml.Node
-	if parse.Unmarshal(spec, &document) != nil { // the agent says what is wrong with it
+	if parse.Unmarshal(spec, &document) != nil { // the agent reports the syntax error
 		return spec, nil
 	}
 	fetched := false
@@ -86,7 +86,7 @@ func ImagesResolve(c *cli.Context, spec []byte, checksum string) ([]byte, error)
 	return yaml.Marshal(&document)
 }
 
-// named are the values that name the images of a spec's disks.
+// diskImageNodes returns the YAML nodes that hold the image of each disk in a spec.
 func named(document *yaml.Node) (images []*yaml.Node) {
 	under := func(mapping *yaml.Node, key string) *yaml.Node {
 		for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
@@ -106,7 +106,8 @@ func named(document *yaml.Node) (images []*yaml.Node) {
 	return images
 }
 
-// Fetch has the node fetch a file, and says where it is.
+// downloadImage asks the agent to download a file, shows the progress, and returns the file's path
+// on the node.
 func Fetch(c *cli.Context, options api.ImageOptions) (path string, err error) {
 	live := LiveOn(c.App.ErrWriter)
 	began, first := time.Now(), int64(-1)

@@ -12,7 +12,8 @@ import (
 	"vmctl/vm/parse"
 )
 
-// Here makes a file's name one that the agent, which runs elsewhere, finds.
+// absPath makes a path absolute, because the agent has a different working directory. An empty path
+// stays empty.
 func Here(file string) string {
 	absolute, err := filepath.Abs(file)
 	if err != nil || file == "" {
@@ -21,8 +22,8 @@ func Here(file string) string {
 	return absolute
 }
 
-// Parse reads "key=value,key=value". A first word without "=" is a disk's
-// size or a network card's type.
+// parseDeviceOptions parses the "key=value,key=value" argument of --disk or --nic. A first element
+// without "=" is the disk's size or the NIC's type.
 func Parse(flag, text string) (map[string]any, error) {
 	item := map[string]any{}
 	for i, part := range strings.Split(text, ",") {
@@ -45,7 +46,7 @@ func Parse(flag, text string) (map[string]any, error) {
 
 const hint = "See `vmctl vm create --help`."
 
-// addWord adds one key=value of a list's item.
+// addDeviceOption validates one key=value pair of a disk or NIC and adds it to options.
 func addWord(item map[string]any, key, value string) error {
 	if key == "" {
 		return fmt.Errorf("%q has no word before the =", "="+value)

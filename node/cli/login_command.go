@@ -11,7 +11,7 @@ import (
 	"vmctl/node/api"
 )
 
-// LoginCommand is the one that logs in.
+// vmSSHCommand returns `vmctl vm ssh`.
 func LoginCommand() *cli.Command {
 	return &cli.Command{
 		Name: "ssh", Usage: "log in to a guest, or run a command in it", ArgsUsage: "[USER@]NAME [-- COMMAND]",

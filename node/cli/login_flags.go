@@ -20,7 +20,8 @@ import (
 	"vmctl/vm/parse"
 )
 
-// Flags are those of what cloud-init tells a guest.
+// cloudInitFlags returns the flags that configure cloud-init in a guest. change is set for `vm
+// set`.
 func Flags(change bool) []cli.Flag {
 	var unchanged string
 	if change {
@@ -37,7 +38,7 @@ func Flags(change bool) []cli.Flag {
 	}
 }
 
-// Fields are those that the flags give the spec.
+// cloudInitFields returns the spec's cloud_init fields for the flags that were given.
 func Fields(c *cli.Context) (map[string]any, error) {
 	fields := map[string]any{}
 	for flag, field := range map[string]string{"user": "user", "gateway": "gateway"} {
@@ -84,7 +85,8 @@ func Fields(c *cli.Context) (map[string]any, error) {
 	return fields, nil
 }
 
-// keysOf are the public keys in a file, or the one that stands in its place.
+// readPublicKeys returns the SSH public keys in the file named by from. If from is itself a public
+// key, readPublicKeys returns that key.
 func keysOf(from string) (keys []string, err error) {
 	if cloudinit.CheckKey(from) == nil {
 		return []string{from}, nil
@@ -115,10 +117,12 @@ func keysOf(from string) (keys []string, err error) {
 	return keys, nil
 }
 
-// savedByPuTTY is a key in the form of RFC 4716, behind its headers.
+// rfc4716Key matches a public key in RFC 4716 format, as PuTTY saves it, and captures the base64
+// data after the headers.
 var savedByPuTTY = regexp.MustCompile(`(?s)---- BEGIN SSH2 PUBLIC KEY ----.*?\n(AAAA[A-Za-z0-9+/=\s]+)---- END SSH2 PUBLIC KEY ----`)
 
-// oneLine is that key as OpenSSH has it, if it is one.
+// toOpenSSHKey converts the base64 data of an RFC 4716 key to an authorized_keys line. It returns
+// invalid data unchanged.
 func oneLine(encoded []byte) []byte {
 	data, _ := base64.StdEncoding.DecodeString(string(bytes.Join(bytes.Fields(encoded), nil)))
 	key, err := ssh.ParsePublicKey(data)
@@ -128,7 +132,8 @@ func oneLine(encoded []byte) []byte {
 	return ssh.MarshalAuthorizedKey(key)
 }
 
-// ask reads a password: a line, or what is typed twice without being shown.
+// readGuestPassword reads a password. On a terminal it prompts twice without echo; otherwise it
+// reads one line.
 func ask(in io.Reader, out io.Writer) (string, error) {
 	file, ok := in.(*os.File)
 	if !ok || !term.IsTerminal(int(file.Fd())) {

@@ -8,13 +8,13 @@ import (
 	"vmctl/vm"
 )
 
-// Line is the command that logs in to a guest, or runs a command there. user is empty for the one
-// that cloud-init has made; here is the name of this node.
+// sshCommandLine returns the ssh command line that logs in to a guest or runs a command there. An
+// empty user selects the user created by cloud-init. localNode is the name of this node.
 func Line(v api.VM, here, user, identity string, command []string) ([]string, error) {
 	if v.State != string(vm.StateRunning) {
 		return nil, api.Errorf(api.Conflict, "log in to %s: it is %s", v.Name, v.State).WithHint("`vmctl vm show %s` says why.", v.Name)
 	}
-	var spec vm.Spec // what this vmctl does not know of it is of no use here
+	var spec vm.Spec // spec fields unknown to this version are irrelevant here
 	if data, err := json.Marshal(v.Spec); err == nil {
 		_ = json.Unmarshal(data, &spec)
 	}
@@ -24,7 +24,8 @@ func Line(v api.VM, here, user, identity string, command []string) ([]string, er
 	if user == "" {
 		return nil, api.Errorf(api.Usage, "log in to %s: it is not known as whom", v.Name).WithHint("Write `vmctl vm ssh USER@%s`.", v.Name)
 	}
-	// The guest keeps its key wherever it runs and whatever its address is.
+	// The alias ties the host key to the guest's UUID, so the key stays valid on any node and at
+	// any address.
 	line := []string{"ssh", "-o", "HostKeyAlias=vmctl-" + v.UUID, "-o", "StrictHostKeyChecking=accept-new", "-o", "CheckHostIP=no"}
 	if identity != "" {
 		line = append(line, "-i", identity)

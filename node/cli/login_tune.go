@@ -17,7 +17,7 @@ import (
 	"vmctl/vm/convert"
 )
 
-// Tune is `vmctl vm tune`.
+// vmTuneCommand returns `vmctl vm tune`.
 func Tune() *cli.Command {
 	return &cli.Command{
 		Name: "tune", Usage: "make an imported Linux guest at home: drivers, fstab, network names, clock, agent", ArgsUsage: "[USER@]NAME",

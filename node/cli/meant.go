@@ -15,15 +15,15 @@ import (
 	"vmctl/vm/parse"
 )
 
-// ofOthers are what other tools call the flags of a guest.
+// flagEquivalents maps the guest flags of other tools to their vmctl equivalents.
 var ofOthers = map[string]string{
 	"vcpus": "--cpus", "smp": "--cpus", "cores": "--cpus", "ram": "--memory", "mem": "--memory", "import": "--image FILE",
 	"size": "--disk SIZE", "network": "--nic bridge=BRIDGE", "net": "--nic bridge=BRIDGE", "bridge": "--nic bridge=BRIDGE", "mac": "--nic bridge=BRIDGE,mac=MAC",
 	"graphics": "--display vnc", "vnc": "--display vnc", "cmdline": "--append",
 }
 
-// Flag is the flag that an unknown one stands for, as the end of a sentence; empty:
-// there is none like it.
+// suggestFlag returns a suggestion for an unknown flag, to be appended to an error message. It
+// returns "" if no flag is similar.
 func Flag(c *cli.Context, name string) string {
 	name, _, _ = strings.Cut(name, "=")
 	if known := ofOthers[name]; known != "" && FindFlag(c.Command.Flags, "nic") != nil {
@@ -37,8 +37,8 @@ func Flag(c *cli.Context, name string) string {
 	return ""
 }
 
-// Switch says how a flag that is a switch gets the value that stands behind it, as the end
-// of a sentence; empty: there is none of both.
+// suggestBoolSyntax suggests --flag=value if value is a stray boolean such as "on" and a boolean
+// flag was given. The result is appended to an error message, and is "" if there is no suggestion.
 func Switch(c *cli.Context, value string) string {
 	if !slices.Contains([]string{"on", "off", "yes", "no", "true", "false"}, strings.ToLower(value)) {
 		return ""
@@ -51,21 +51,21 @@ func Switch(c *cli.Context, value string) string {
 	return ""
 }
 
-// asOthers are what other tools call commands.
+// commandEquivalents maps the command names of other tools to their vmctl equivalents.
 var asOthers = map[string]string{
 	"list": "ls", "delete": "rm", "remove": "rm", "undefine": "rm", "info": "show", "inspect": "show", "describe": "show", "dominfo": "show", "config": "show",
 	"status": "show", "shutdown": "stop", "destroy": "kill", "poweroff": "kill", "suspend": "pause", "resume": "unpause", "edit": "set", "update": "set", "move": "migrate",
 }
 
-// inSteps are those that take two commands here.
+// twoStepHints holds the suggestions for commands of other tools that take two commands in vmctl.
 var inSteps = map[string]string{
 	"restart": "; use `vmctl vm stop NAME`, then `vmctl vm start NAME`",
 	"reboot":  "; use `vmctl vm stop NAME`, then `vmctl vm start NAME`",
 }
 
-// MeantCommand is the command that an unknown one stands for, as the end of a sentence;
-// empty: there is none like it. One of the same group comes first, then one of that name
-// elsewhere.
+// suggestCommand returns a suggestion for an unknown command, to be appended to an error message.
+// It prefers a similar command in the current group to a command of that name elsewhere, and
+// returns "" if there is neither.
 func MeantCommand(c *cli.Context, word string) string {
 	word = strings.ToLower(word)
 	if steps := inSteps[word]; steps != "" && (c.Command.Name == "vm" || c.Command.Name == c.App.Name) {
@@ -91,8 +91,8 @@ func MeantCommand(c *cli.Context, word string) string {
 	return found
 }
 
-// Word is the word of a disk or a network card that a value without one belongs to;
-// empty: that is not known.
+// guessOptionKey returns the disk or NIC option that a bare value probably belongs to, or "" if it
+// cannot tell.
 func Word(flag, value string) string {
 	if flag == "disk" {
 		switch _, err := vm.ParseSize(value); {
@@ -125,15 +125,16 @@ func Word(flag, value string) string {
 	return ""
 }
 
-// IsFile says whether a value names a file, there or not: it has a directory or an ending.
+// looksLikeFile reports whether value is probably a file name: the file exists, or the name has a
+// directory or an extension.
 func IsFile(value string) bool {
 	end := strings.TrimPrefix(filepath.Ext(value), ".")
 	_, err := os.Stat(value)
 	return err == nil || strings.Contains(value, "/") || end != "" && strings.Trim(end[:1], "0123456789") != ""
 }
 
-// LacksWord says what to write for a value that stands without its word, or behind a
-// wrong one.
+// missingKeyError returns the error for a disk or NIC value that has no key or the wrong key. The
+// error suggests the correct form if possible.
 func LacksWord(flag, value string) error {
 	switch word := Word(flag, value); word {
 	case "":

@@ -51,7 +51,7 @@ func migrate(c *cli.Context) error {
 	line := LiveOn(c.App.ErrWriter)
 	ctx, show, done := AskBefore(c, fmt.Sprintf("Cancel the move? %s stays where it was, unless it has moved already.", args[0]))
 	defer done()
-	warned := 0 // each word of the agent has all warnings so far
+	warned := 0 // number printed; each update repeats all earlier warnings
 	say := func(warnings []string, progress string) {
 		for ; warned < len(warnings) && !AsJSON(c); warned++ {
 			line.Say("")
@@ -99,7 +99,8 @@ func migrate(c *cli.Context) error {
 	return nil
 }
 
-// interruptedMove says what becomes of a guest after Ctrl-C; last is what was heard of it.
+// interruptedMigrationText describes what happens to a guest after Ctrl-C. last is the last status
+// received from the agent.
 func interruptedMove(name, mode string, last api.Migration) string {
 	if last.Phase == string(phase.Activation) || last.Phase == string(phase.PostCopy) {
 		needs := ""
@@ -125,7 +126,7 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 		}
 		*into = bound.Seconds()
 	}
-	switch { // a default gives way to what is asked for
+	switch { // an explicit flag overrides the other flag's default
 	case !c.IsSet("max-downtime"):
 		options.MaxDowntimeSeconds = max(options.MaxDowntimeSeconds, options.DowntimeSeconds)
 	case !c.IsSet("downtime"):

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestMigrateAsks: what the agent is asked for is what was typed, and a default gives way to
-// it.
+// TestMigrateOptions checks that the flags reach the agent, and that an explicit downtime flag
+// overrides the other one's default.
 func TestMigrateAsks(t *testing.T) {
 	var asked api.MigrationOptions
 	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -35,7 +35,8 @@ func TestMigrateAsks(t *testing.T) {
 	}
 }
 
-// TestMigrateWarnsAtOnce: that a guest is slowed is said once, however its move ends.
+// TestMigrateWarnsOnce checks that a throttling warning is printed exactly once, whether the
+// migration succeeds or fails.
 func TestMigrateWarnsAtOnce(t *testing.T) {
 	for _, end := range []string{`{"phase":"done","warnings":["slowed"]}`, `{"error":{"code":"failed","message":"it stays"}}`} {
 		agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -48,7 +49,7 @@ func TestMigrateWarnsAtOnce(t *testing.T) {
 	}
 }
 
-// TestRoundFitsALine: a terminal of 80 columns shows all of it.
+// TestPrecopyProgressFitsLine checks that the progress of a pre-copy round fits in 80 columns.
 func TestRoundFitsALine(t *testing.T) {
 	line := migrationProgress(api.Migration{
 		VM: "web", Phase: "pre-copy", Progress: 1, MemoryProgress: 1, Rounds: 12,
@@ -59,8 +60,8 @@ func TestRoundFitsALine(t *testing.T) {
 	}
 }
 
-// TestInterruptedMove: a guest that was given away is not said to stay, least of all while
-// it needs the node that it has left.
+// TestInterruptedMigrationText checks that a guest is not reported as staying after the switchover,
+// and that post-copy warns to keep the source node up.
 func TestInterruptedMove(t *testing.T) {
 	for _, c := range [][3]string{
 		{api.MovePostcopy, "pre-copy", "web stays where it was"},

@@ -79,8 +79,8 @@ func nodeCommand() *cli.Command {
 	)
 }
 
-// answering are threads beside one for each processor: while all of those look at a guest's
-// memory, what QEMU or the peer says is not left lying.
+// extraProcs is added to GOMAXPROCS, so that messages from QEMU and the peer are still handled
+// promptly while one thread per CPU scans guest memory.
 const answering = 2
 
 func nodeRun(c *cli.Context) error {
@@ -103,14 +103,13 @@ func nodeRun(c *cli.Context) error {
 	return node.Run(c.Context, config, ready)
 }
 
-// feedWatchdog tells systemd that the agent works, as long as its lease core
-// answers.
+// feedSystemdWatchdog sends keep-alives to systemd as long as the agent's lease core responds.
 func feedWatchdog(c *cli.Context, n *node.Node) {
 	interval, err := daemon.SdWatchdogEnabled(false)
 	if err != nil || interval == 0 {
 		return
 	}
-	go func() { // ends with the process's context
+	go func() { // ends when the process context is cancelled
 		ticker := time.NewTicker(interval / 3)
 		defer ticker.Stop()
 		for {
@@ -126,7 +125,8 @@ func feedWatchdog(c *cli.Context, n *node.Node) {
 	}()
 }
 
-// overrule puts flags over the settings of a config file, and defaults below.
+// applyNodeFlags overrides the config file's settings with the flags that were given, and fills
+// unset settings with the flags' defaults.
 func overrule(c *cli.Context, config *node.Config) {
 	for name, field := range map[string]*string{
 		"name": &config.Name, "state-dir": &config.StateDir, "runtime-dir": &config.RuntimeDir, "ram-dir": &config.RAMDir,
@@ -147,8 +147,8 @@ func overrule(c *cli.Context, config *node.Config) {
 	config.Version, config.Log = version, loggerOf(c, config.Verbose)
 }
 
-// logger writes text to standard error; the journal adds the time where there
-// is one, but a terminal or a file has none.
+// logger returns a logger that writes text to standard error. Lines carry a timestamp: the journal
+// adds its own, but a terminal or a file does not.
 func logger(c *cli.Context) *slog.Logger { return loggerOf(c, c.Bool("verbose")) }
 
 func loggerOf(c *cli.Context, verbose bool) *slog.Logger {
@@ -159,7 +159,7 @@ func loggerOf(c *cli.Context, verbose bool) *slog.Logger {
 	return slog.New(slog.NewTextHandler(c.App.ErrWriter, &slog.HandlerOptions{Level: level, ReplaceAttr: redacted}))
 }
 
-// redacted keeps secrets out of the log.
+// redactLogAttr removes secrets from a log attribute.
 func redacted(_ []string, a slog.Attr) slog.Attr {
 	switch value := a.Value.Any().(type) {
 	case string:
@@ -193,7 +193,7 @@ func nodeScreen(w *tabwriter.Writer, n api.Node) {
 	}
 }
 
-// notifyText is how a target of notifications fares.
+// notifyText formats the delivery status of a notification target.
 func notifyText(t api.NotifyTarget) string {
 	text := fmt.Sprintf("%s: %d delivered", t.Target, t.Delivered)
 	if t.Waiting > 0 {

@@ -42,7 +42,7 @@ func nodeMaintenance(c *cli.Context) error {
 	return err
 }
 
-// movedText says what a guest that was moved does on the peer.
+// peerStateText describes the state of a drained guest on the peer.
 func movedText(state string) string {
 	switch state {
 	case "":

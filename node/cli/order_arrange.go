@@ -11,14 +11,13 @@ import (
 	"vmctl/vm/parse"
 )
 
-// completion is the last word that a shell adds to ask for what may follow.
+// completionFlag is the last argument that a shell passes to request completions.
 const completion = "--generate-bash-completion"
 
-// Arrange puts flags where the parser wants them, so that they may stand
-// before or after the arguments: the program's own first, then those of the
-// command that args name, then its arguments. Behind "--" everything is an
-// argument. A command's flag that is given twice is refused: which of the two was
-// meant is not known.
+// reorderArgs rewrites a command line into the order that the parser requires, so that users can
+// put flags before or after the arguments. The result has the global flags first, then the command
+// and its flags, then the arguments. Everything after "--" is an argument. A repeated single-value
+// command flag is an error, because the intended value is ambiguous.
 func Arrange(app *cli.App, args []string) ([]string, error) {
 	if len(args) == 0 || args[len(args)-1] == completion {
 		return args, nil
@@ -48,20 +47,20 @@ func Arrange(app *cli.App, args []string) ([]string, error) {
 	return words.arranged(), words.once()
 }
 
-// sorter collects the words of a command line by what they are.
+// argSorter groups the elements of a command line by kind.
 type sorter struct {
-	global, command []cli.Flag // that are known where we are
+	global, command []cli.Flag // flags that are valid at the current position
 
-	out       []string // the program and its flags
-	names     []string // commands and their flags
-	path      []string // commands
+	out       []string // program name and global flags
+	names     []string // command names and their flags
+	path      []string // command names only
 	arguments []string
-	broken    []string // what to parse if a flag lacks its value
-	given     []string // the command's flags that take one value, by their first names
+	broken    []string // command line to parse if a flag has no value
+	given     []string // primary names of the single-value command flags seen
 }
 
-// once refuses a command line that gives a flag twice. The program's own may be:
-// one in an alias gives way to one that is typed.
+// checkDuplicates fails if a command flag was given twice. Global flags may be repeated, so that a
+// typed flag can override one in a shell alias.
 func (s *sorter) once() error {
 	for i, flag := range s.given {
 		if slices.Contains(s.given[:i], flag) {
@@ -72,10 +71,10 @@ func (s *sorter) once() error {
 	return nil
 }
 
-// flag takes the flag that words begin with and returns what follows, nil if
-// its value is missing: an argument must not be taken for it.
+// consumeFlag consumes the flag at the start of args and returns the remaining args. It returns nil
+// if the flag's value is missing, because reordering would then turn an argument into the value.
 func (s *sorter) flag(words []string) []string {
-	target, length := &s.names, 1 // unknown, help or version: the parser says what is wrong with it
+	target, length := &s.names, 1 // unknown flags, --help and --version are left to the parser
 	if flag := FindFlag(s.command, words[0]); flag != nil {
 		length = flagLength(flag, words[0])
 		if list, ok := flag.(cli.DocGenerationSliceFlag); !(ok && list.IsSliceFlag()) && len(s.names) > 0 {
@@ -100,8 +99,9 @@ func (s *sorter) flag(words []string) []string {
 	return words[length:]
 }
 
-// rewrite has a time or a switch, which people write in several ways, say what the parser
-// reads. What is neither is left to it: it names the flag.
+// normalizeFlagValue rewrites a duration, percentage or boolean in place, into the syntax that the
+// parser accepts. It leaves invalid values unchanged, so that the parser reports them with the
+// flag's name.
 func rewrite(words []string, flag cli.Flag) {
 	last := len(words) - 1
 	name, value, joined := strings.Cut(words[last], "=")
@@ -116,7 +116,7 @@ func rewrite(words []string, flag cli.Flag) {
 			return
 		}
 		plain = span.String()
-	case *cli.Float64Flag: // a percentage, or seconds
+	case *cli.Float64Flag: // a percentage or a number of seconds
 		if strings.Contains(flag.Usage, "`PERCENT`") {
 			plain = strings.TrimSuffix(value, "%")
 			break
@@ -149,7 +149,7 @@ func (s *sorter) arranged() []string {
 	return append(out, s.arguments...)
 }
 
-// FindFlag finds the one that a word gives; nil: there is none.
+// findFlag returns the flag that arg names, or nil.
 func FindFlag(flags []cli.Flag, word string) cli.Flag {
 	name, _, _ := strings.Cut(strings.TrimLeft(word, "-"), "=")
 	for _, flag := range flags {
@@ -160,7 +160,7 @@ func FindFlag(flags []cli.Flag, word string) cli.Flag {
 	return nil
 }
 
-// flagLength is how many words a flag takes.
+// flagLength returns the number of command-line elements that a flag occupies, including its value.
 func flagLength(flag cli.Flag, word string) int {
 	if _, isBool := flag.(*cli.BoolFlag); isBool || strings.Contains(word, "=") {
 		return 1

@@ -7,8 +7,9 @@ import (
 	"vmctl/node/api"
 )
 
-// promotionScreen says how guests can be started by hand, and at what price. It is read
-// by somebody who was woken up for it: one question, the commands, one warning.
+// printPromotionAdvice explains how to start guests manually and what each promotion costs. The
+// reader may just have been paged, so the text is limited to one question, the commands and one
+// warning.
 func promotionScreen(w io.Writer, orders ...api.Promotion) {
 	if len(orders) == 0 {
 		return

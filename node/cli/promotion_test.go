@@ -8,8 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestStatusNamesTheWayOut: who asks why a guest does not run reads what to type, when,
-// and what it costs.
+// TestStatusShowsPromotionAdvice checks that status shows the promote command, when to use it, and
+// what it costs.
 func TestStatusNamesTheWayOut(t *testing.T) {
 	order := &api.Promotion{Command: "vmctl ha promote till --confirm-peer-off", PeerOff: "node-a", Cost: "till boots"}
 	var out strings.Builder

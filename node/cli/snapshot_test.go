@@ -9,8 +9,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestSnapshotTree has what came from a snapshot stand below it: in its column while there is
-// one way on, indented where there are several.
+// TestSnapshotTree checks that a linear chain of snapshots stays in one column and that side
+// branches are indented.
 func TestSnapshotTree(t *testing.T) {
 	list := []api.Snapshot{
 		{Name: "a"}, {Name: "b", Parent: "a"}, {Name: "c", Parent: "b"}, {Name: "try", Parent: "b"}, {Name: "d", Parent: "c", Current: true}, {Name: "other"},
@@ -31,7 +31,8 @@ func TestSnapshotTree(t *testing.T) {
 	}
 }
 
-// TestDescriptionStaysText: that of a backup or a file may have been written at another site.
+// TestDescriptionIsSanitized checks that control characters in descriptions and errors are
+// replaced, because a backup or export may come from another site.
 func TestDescriptionStaysText(t *testing.T) {
 	const text, want = "Käse\x1b[2J\u009b0m\r\nweb\tforged", "Käse\ufffd[2J\ufffd0m web forged"
 	for line, answer := range map[string]any{

@@ -48,8 +48,8 @@ func snapshotList(c *cli.Context) error {
 	})
 }
 
-// Branch prints the snapshots that came from parent, each with what came from it. One that
-// came from its elder alone stands below it, without an indent.
+// printSnapshotTree prints the children of parent, each followed by its descendants. Only side
+// branches are indented; an only child or last child stays in its parent's column.
 func Branch(w *tabwriter.Writer, all []api.Snapshot, parent, indent string) {
 	var children []api.Snapshot
 	for _, s := range all {

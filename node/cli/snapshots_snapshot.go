@@ -11,14 +11,15 @@ import (
 	"vmctl/node/api"
 )
 
-// SnapshotsCommand is the group of verbs.
+// snapshotCommand returns the `vmctl snapshot` command group.
 func SnapshotsCommand() *cli.Command {
 	return Group("snapshot", "keep a guest as it is, and go back to it",
 		snapshotCreateCommand(), snapshotListCommand(), snapshotShowCommand(), snapshotRestoreCommand(),
 		snapshotCloneCommand(), snapshotRemoveCommand(), snapshotVerifyCommand())
 }
 
-// Working shows how far something done with a snapshot is, on a terminal.
+// snapshotProgress returns a callback that shows the progress of a snapshot operation on a
+// terminal, and a function that clears the progress line.
 func Working(c *cli.Context) (each func(api.SnapshotWork) error, done func()) {
 	live := IsTerminal(c.App.ErrWriter) && !AsJSON(c)
 	line := func(text string) {
@@ -29,7 +30,7 @@ func Working(c *cli.Context) (each func(api.SnapshotWork) error, done func()) {
 	return func(w api.SnapshotWork) error { line(SnapshotsText(w)); return nil }, func() { line("") }
 }
 
-// SnapshotsText says how far a piece of work is.
+// snapshotProgressText formats the phase and progress of a snapshot operation.
 func SnapshotsText(w api.SnapshotWork) string {
 	text := fmt.Sprintf("%s: %s", w.VM, w.Phase)
 	if w.TotalBytes > 0 {
@@ -38,14 +39,14 @@ func SnapshotsText(w api.SnapshotWork) string {
 	return text
 }
 
-// SnapshotsWarn prints what the agent has to say about what it did.
+// printSnapshotWarnings prints the warnings that the agent returned for an operation.
 func SnapshotsWarn(c *cli.Context, w api.SnapshotWork) {
 	for _, text := range w.Warnings {
 		fmt.Fprintln(Harmless(c.App.ErrWriter), "vmctl: warning: "+text)
 	}
 }
 
-// Content says what there is of a guest in a snapshot.
+// snapshotContentsText lists what a snapshot contains, such as "disks, memory".
 func Content(s api.Snapshot) string {
 	words := []string{"disks"}
 	if s.Memory {

@@ -80,12 +80,13 @@ func statusScreen(w *tabwriter.Writer, s api.Status) {
 	}
 }
 
-// told says whether the first line or an alarm has a reason already.
+// isReasonShown reports whether the summary line or an alarm already contains reason.
 func told(s api.Status, reason string) bool {
 	return strings.Contains(s.Summary, reason) || slices.ContainsFunc(s.Node.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, reason) })
 }
 
-// alarmText names the guest that an alarm is about.
+// alarmText returns an alarm's text, prefixed with the guest's name unless the text already
+// contains the name.
 func alarmText(a api.Alarm) string {
 	if a.VM == "" || slices.Contains(strings.FieldsFunc(a.Text, func(r rune) bool { return strings.ContainsRune(" ,:;", r) }), a.VM) {
 		return a.Text
@@ -93,7 +94,7 @@ func alarmText(a api.Alarm) string {
 	return a.VM + ": " + a.Text
 }
 
-// peerText is whether the peer is heard, and what it announced.
+// peerText formats whether the peer is reachable, and the state that the peer announced.
 func peerText(m api.Member) string {
 	switch m.State {
 	case api.MemberMaintenance:

@@ -8,8 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// TestStatusTellsOnce: what is wrong with a guest, and which host is short of CPUs, is said
-// there, and once.
+// TestStatusReportsProblemsOnce checks that status shows each guest problem and each CPU overcommit
+// exactly once.
 func TestStatusTellsOnce(t *testing.T) {
 	members := []api.Member{{Name: "a", CPUs: 2, NeededCPUs: 6}, {Name: "b", CPUs: 8, NeededCPUs: 6}}
 	s := api.Status{

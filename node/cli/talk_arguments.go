@@ -9,11 +9,12 @@ import (
 	"vmctl/node/api"
 )
 
-// Arguments checks how many a command got and returns them.
+// exactArgs returns the command's arguments. It fails unless there is exactly one non-empty
+// argument for each of names.
 func Arguments(c *cli.Context, names ...string) ([]string, error) {
 	given := c.Args().Slice()
 	switch {
-	case len(given) > len(names) && c.IsSet("password"): // they may be the rest of it
+	case len(given) > len(names) && c.IsSet("password"): // do not quote the arguments: they may be part of the password
 		return nil, Wrong(c, "too many arguments: put a password that has spaces into quotes")
 	case len(given) > len(names):
 		return nil, Wrong(c, "too many arguments: %q%s", given[len(names):], Switch(c, given[len(names)]))
@@ -29,7 +30,8 @@ func Arguments(c *cli.Context, names ...string) ([]string, error) {
 	return given, nil
 }
 
-// Required returns the value of a flag that must be given.
+// requiredFlag returns the value of a mandatory flag, or a usage error if the flag is missing or
+// empty.
 func Required(c *cli.Context, flag string) (string, error) {
 	value := c.String(flag)
 	if value == "" {
@@ -38,7 +40,8 @@ func Required(c *cli.Context, flag string) (string, error) {
 	return value, nil
 }
 
-// Span returns the value of a flag that is a time not below zero.
+// nonNegativeDuration returns the value of a duration flag, or a usage error if the value is
+// negative.
 func Span(c *cli.Context, flag string) (time.Duration, error) {
 	value := c.Duration(flag)
 	if value < 0 {
@@ -47,7 +50,7 @@ func Span(c *cli.Context, flag string) (time.Duration, error) {
 	return value, nil
 }
 
-// Wrong is a wrong usage of the command of c.
+// usageErrorf returns a usage error for the current command, with a hint that points to its help.
 func Wrong(c *cli.Context, format string, args ...any) error {
 	return api.Errorf(api.Usage, c.Command.HelpName+": "+format, args...).WithHint("See `%s --help`.", c.Command.HelpName)
 }

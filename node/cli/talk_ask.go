@@ -13,9 +13,11 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// AskBefore gives a context for work that goes on while its user is asked whether he means
-// his Ctrl-C. Without a terminal, or at the second one, it ends at once. show calls
-// write unless the question is open, which a live line would erase.
+// confirmInterrupt returns a context that Ctrl-C cancels only after the user confirms question. The
+// operation continues while the prompt is open. SIGTERM, a second Ctrl-C, or Ctrl-C without a
+// terminal cancels immediately.
+//
+// show calls write unless the prompt is open, because a progress line would erase the prompt.
 func AskBefore(c *cli.Context, question string) (ctx context.Context, show func(write func()), done func()) {
 	if !IsTerminal(c.App.ErrWriter) || !IsTerminal(c.App.Reader) {
 		return c.Context, func(write func()) { write() }, func() {}
@@ -25,7 +27,7 @@ func AskBefore(c *cli.Context, question string) (ctx context.Context, show func(
 	signal.Notify(caught, os.Interrupt, syscall.SIGTERM)
 	answers := make(chan string)
 	var screen sync.Mutex
-	asked := false // changed under screen
+	asked := false // written with outputMu held
 	say := func(text string, asks bool) {
 		screen.Lock()
 		defer screen.Unlock()
@@ -50,7 +52,7 @@ func AskBefore(c *cli.Context, question string) (ctx context.Context, show func(
 					return
 				}
 				say("\n"+question+" [y/N] ", true)
-				go func() { // it may never be answered: the process ends first
+				go func() { // may stay blocked until the process exits
 					line, _ := bufio.NewReader(c.App.Reader).ReadString('\n')
 					select {
 					case answers <- strings.ToLower(strings.TrimSpace(line)):

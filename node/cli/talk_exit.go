@@ -12,11 +12,11 @@ import (
 	"vmctl/vm/redact"
 )
 
-// Interrupted is the exit code of a command that a signal ended, as a shell
-// says it.
+// exitInterrupted is the exit code of a command that was ended by a signal. It matches the shell's
+// code for SIGINT.
 const Interrupted = 130
 
-// exitCodes is the one place that turns a class of failure into an exit code.
+// exitCodes is the only mapping from error classes to exit codes.
 var exitCodes = map[api.Code]int{
 	api.Failed:      1,
 	api.Usage:       2,
@@ -26,8 +26,8 @@ var exitCodes = map[api.Code]int{
 	api.Unsafe:      6,
 }
 
-// Report prints a failure and returns the exit code. A class that is not known
-// (a newer agent's) is a failure like any.
+// reportError prints err and returns the exit code. An unknown error class, such as one from a
+// newer agent, counts as a general failure.
 func Report(err error, stderr io.Writer) int {
 	if err == nil {
 		return 0
@@ -43,7 +43,7 @@ func Report(err error, stderr io.Writer) int {
 	if message == "" {
 		message = "the command failed, and the agent gave no reason"
 	}
-	if !strings.HasPrefix(message, "vmctl ") && !strings.HasPrefix(message, "vmctl:") { // wrong usage names the command
+	if !strings.HasPrefix(message, "vmctl ") && !strings.HasPrefix(message, "vmctl:") { // usage errors already start with the command
 		message = "vmctl: " + message
 	}
 	stderr = Harmless(stderr)

@@ -6,25 +6,27 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Group is a command that only holds others.
+// commandGroup returns a command that only contains subcommands.
 func Group(name, usage string, commands ...*cli.Command) *cli.Command {
 	return &cli.Command{Name: name, Usage: usage, Subcommands: commands, Action: Unknown}
 }
 
-// Alike has commands, and all below them, take a wrong word in the same way.
+// setUsageHandlers gives the commands and all their subcommands the same handling of usage errors
+// and of "help".
 func Alike(commands []*cli.Command) []*cli.Command {
 	for _, command := range commands {
 		command.OnUsageError = UsageError
-		// A guest may be called help. Where no word can follow, as in `vmctl status help`, it asks for help.
+		// A guest may be named "help", so "help" is a command only where no argument can follow, as
+		// in `vmctl status help`.
 		command.HideHelpCommand = command.ArgsUsage != "" || len(command.Subcommands) > 0 || command.Hidden
 		Alike(command.Subcommands)
 	}
 	return commands
 }
 
-// UsageError says what the parser found, in our words.
+// onUsageError rewrites an error from the flag parser in vmctl's style.
 func UsageError(c *cli.Context, err error, _ bool) error {
-	text := strings.Replace(err.Error(), " for -", " for flag -", 1) // of a switch
+	text := strings.Replace(err.Error(), " for -", " for flag -", 1) // boolean flags use different wording
 	if name, ok := strings.CutPrefix(text, "flag provided but not defined: -"); ok {
 		return Wrong(c, "unknown flag %s%s", strings.Repeat("-", min(2, len(name)))+name, Flag(c, name))
 	}
@@ -34,7 +36,8 @@ func UsageError(c *cli.Context, err error, _ bool) error {
 	return Wrong(c, "%s%s", strings.TrimSuffix(strings.Replace(text, " for flag -", " for flag --", 1), ": parse error"), wanted(c, text))
 }
 
-// wanted says what the flag of a value that cannot be read takes.
+// expectedValueHint describes the value that a flag expects, given the parser's error text. The
+// result is appended to the error message.
 func wanted(c *cli.Context, text string) string {
 	_, name, _ := strings.Cut(text, " for flag -")
 	name, _, _ = strings.Cut(name, ":")
@@ -60,7 +63,8 @@ func wanted(c *cli.Context, text string) string {
 	return ""
 }
 
-// Unknown is what a group does without one of its commands.
+// unknownCommand is the action of a command group that is called without a valid subcommand. It
+// returns a usage error, or prints the help for a bare `vmctl`.
 func Unknown(c *cli.Context) error {
 	if c.Args().Present() {
 		return Wrong(c, "unknown command %q%s", c.Args().First(), MeantCommand(c, c.Args().First()))

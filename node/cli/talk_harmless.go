@@ -7,8 +7,9 @@ import (
 	"unicode"
 )
 
-// Harmless writes to w what is text, and a mark for each character that a terminal would obey. Names
-// and descriptions come from files, places and guests that others have written.
+// sanitizeOutput returns a writer that replaces control characters, except newline and tab, with
+// U+FFFD. Names and descriptions are untrusted: they come from files, backup targets and guests
+// that others may have written.
 func Harmless(w io.Writer) io.Writer { return harmless{w} }
 
 type harmless struct{ to io.Writer }
@@ -26,5 +27,5 @@ func (h harmless) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Cell keeps a text to its line and column of a table.
+// tableCell collapses the white space in text, so that the text stays in its table row and column.
 func Cell(text string) string { return strings.Join(strings.Fields(text), " ") }

@@ -9,10 +9,11 @@ import (
 	"vmctl/vm/redact"
 )
 
-// Live is one line of a terminal that says how far something is; nil: there is no terminal.
+// progressLine is a terminal line that is overwritten with each progress update. A nil
+// *progressLine prints nothing.
 type Live struct{ to *os.File }
 
-// LiveOn is a line on stream, if that is a terminal.
+// newProgressLine returns a progress line on stream, or nil if stream is not a terminal.
 func LiveOn(stream any) *Live {
 	if !IsTerminal(stream) {
 		return nil
@@ -20,8 +21,8 @@ func LiveOn(stream any) *Live {
 	return &Live{fileOf(stream)}
 }
 
-// Say puts text in place of what stood there; empty: nothing stands there any more. What is
-// longer than the line is cut off: it could not be replaced.
+// Set replaces the line's contents with text; an empty text clears the line. Text is truncated to
+// the terminal's width, because a wrapped line cannot be overwritten.
 func (l *Live) Say(text string) {
 	if l == nil {
 		return
@@ -37,7 +38,7 @@ func (l *Live) Say(text string) {
 	fmt.Fprintf(l.to, "\r\x1b[K%s\r", text)
 }
 
-// IsTerminal says whether a person may read the stream.
+// isTerminal reports whether stream is a character device, which is taken to be a terminal.
 func IsTerminal(stream any) bool {
 	file := fileOf(stream)
 	if file == nil {

@@ -17,20 +17,21 @@ import (
 	"vmctl/vm/redact"
 )
 
-// Client speaks with the agent that the flags name.
+// agentClient returns a client for the agent at --socket.
 func Client(c *cli.Context) *api.Client {
 	client := api.NewClient(c.String("socket"))
 	client.Caller.SudoUser = cmp.Or(os.Getenv("SUDO_USER"), os.Getenv("DOAS_USER"))
-	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil { // for the peer, if this node's agent is too old to ask the kernel
+	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil { // for the peer, in case the local agent is too old to ask the kernel
 		client.Caller.User = u.Username
 	}
 	return client
 }
 
-// AsJSON says whether results are for programs.
+// isJSONOutput reports whether --output json is in effect.
 func AsJSON(c *cli.Context) bool { return c.String("output") == "json" }
 
-// Show prints value as JSON, or by the function that writes it for people.
+// printResult prints value as JSON with --output json. Otherwise it calls printTable to write the
+// human-readable form.
 func Show(c *cli.Context, value any, people func(*tabwriter.Writer)) error {
 	if AsJSON(c) {
 		encoder := json.NewEncoder(c.App.Writer)
@@ -42,14 +43,14 @@ func Show(c *cli.Context, value any, people func(*tabwriter.Writer)) error {
 	return w.Flush()
 }
 
-// Warn prints what the agent has to say about what it did, beside the answer.
+// printVMWarnings prints the warnings that the agent returned with a guest to standard error.
 func Warn(c *cli.Context, v api.VM) {
 	for _, text := range v.Warnings {
 		fmt.Fprintf(Harmless(c.App.ErrWriter), "vmctl: warning: %s\n", redact.Text(text))
 	}
 }
 
-// Count is a number of things in words, such as "1 guest" and "2 guests".
+// pluralize formats a count with its noun, such as "1 guest" or "2 guests".
 func Count(n int, thing string) string {
 	if n == 1 {
 		return "1 " + thing
@@ -57,7 +58,8 @@ func Count(n int, thing string) string {
 	return fmt.Sprintf("%d %ss", n, thing)
 }
 
-// Heard says when a voter was.
+// lastSeenText formats how long ago a node or the witness was last heard from. A nil value means
+// never.
 func Heard(seconds *float64) string {
 	if seconds == nil {
 		return "never heard"
@@ -65,7 +67,7 @@ func Heard(seconds *float64) string {
 	return "heard " + Ago(seconds)
 }
 
-// Ago says how long something is past.
+// formatAgo formats an age, such as "1.5 s ago". A nil value means never.
 func Ago(seconds *float64) string {
 	if seconds == nil {
 		return "never"
@@ -73,7 +75,7 @@ func Ago(seconds *float64) string {
 	return Since(*seconds) + " ago"
 }
 
-// Since is a span of time for people.
+// formatSeconds formats a duration for display.
 func Since(seconds float64) string {
 	if seconds < 10 {
 		return fmt.Sprintf("%.1f s", seconds)
@@ -81,7 +83,7 @@ func Since(seconds float64) string {
 	return (time.Duration(seconds) * time.Second).String()
 }
 
-// Bytes is a size for people.
+// formatBytes formats a size with binary units.
 func Bytes(n int64) string {
 	const unit = 1024
 	if n < unit {
@@ -96,7 +98,7 @@ func Bytes(n int64) string {
 	return fmt.Sprintf("%.1f %s", value, suffix)
 }
 
-// YesNo is one of two words.
+// ifElse returns yes if b is true, and no otherwise.
 func YesNo(b bool, yes, no string) string {
 	if b {
 		return yes
@@ -104,7 +106,8 @@ func YesNo(b bool, yes, no string) string {
 	return no
 }
 
-// Resync is how far a resync or a verification is, and how long it will take.
+// resyncProgressText formats the progress of a replica's resync or verification, to be appended to
+// the replica's state. It returns "" if neither is running.
 func Resync(r *api.Replica) string {
 	if v := r.Verifying; r.State == "synced" && v != nil {
 		return ", verifying " + Progress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds)
@@ -119,7 +122,8 @@ func Resync(r *api.Replica) string {
 	return " " + Progress(r.Progress, rate, r.RemainingSeconds)
 }
 
-// Progress formats the progress of a long operation, with its rate and the time left if they are known.
+// formatProgress formats the progress of a long operation, with its rate and the time left if they
+// are known.
 func Progress(done float64, bytesPerSecond int64, remainingSeconds float64) string {
 	text := fmt.Sprintf("%.0f %%", 100*done)
 	if bytesPerSecond > 0 {
@@ -131,7 +135,7 @@ func Progress(done float64, bytesPerSecond int64, remainingSeconds float64) stri
 	return text
 }
 
-// Protection says in a few words how well a guest is covered now.
+// protectionText summarizes a guest's protection level and the current state of its replication.
 func Protection(v api.VM) string {
 	if f := v.Filling; v.Protection.Level == "none" && f != nil && f.Protection != "" {
 		return fmt.Sprintf("none, %s when its disks are here (%.0f %%)", f.Protection, 100*f.Progress)

@@ -10,8 +10,8 @@ import (
 	"vmctl/vm/redact"
 )
 
-// WithoutSecrets removes from an error the secrets that the command line had. A message may
-// quote any argument, above all one that stands in the wrong place.
+// redactArgSecrets removes the secrets given on the command line from err. An error message may
+// quote any argument, especially a misplaced one.
 func WithoutSecrets(err error, args []string) error {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
@@ -38,7 +38,8 @@ func secretsIn(args []string) (secrets []string) {
 		}
 		if _, rest, ok := strings.Cut(arg, "://"); ok && strings.Contains(rest, "@") {
 			if _, password, ok := strings.Cut(rest[:strings.LastIndex(rest, "@")], ":"); ok && strings.ContainsAny(password, ", \t") {
-				// redact.Text knows the other passwords, but options are split at commas.
+				// redact.Text handles other URL passwords, but it misses these, because options are
+				// split at commas.
 				secrets = append(secrets, password)
 				secrets = append(secrets, strings.Split(password, ",")...)
 			}
@@ -47,5 +48,6 @@ func secretsIn(args []string) (secrets []string) {
 	return secrets
 }
 
-// shortestMasked keeps a password such as "web" from masking the name of a guest, which would give it away.
+// minSecretLength is the length of the shortest password or token that is masked. Masking a
+// password such as "web" would also mask a guest of that name, and so reveal the password.
 const shortestMasked = 6

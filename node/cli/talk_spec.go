@@ -7,7 +7,7 @@ import (
 	"vmctl/vm"
 )
 
-// SpecOf is the spec of a guest that the agent has shown.
+// decodeSpec converts the untyped spec in an API response to a vm.Spec.
 func SpecOf(v api.VM) (spec vm.Spec, err error) {
 	data, err := json.Marshal(v.Spec)
 	if err == nil {

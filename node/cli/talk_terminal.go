@@ -8,10 +8,10 @@ import (
 	"unicode/utf8"
 )
 
-// Protect returns a writer that keeps escape sequences and control characters from a terminal.
-// A stream that is no terminal is returned as it is. All output of all commands goes through
-// it, because guests write logs, names and messages. With progress, a carriage return passes, for
-// lines that replace themselves.
+// filterTerminal returns a writer that strips escape sequences and control characters if stream is
+// a terminal. Other streams are returned unchanged. The output of every command passes through this
+// filter, because guests control the contents of logs, names and messages. If progress is set,
+// carriage returns pass, so that progress lines can overwrite themselves.
 func Protect(stream io.Writer, progress bool) io.Writer {
 	if file, ok := stream.(*os.File); ok && IsTerminal(file) {
 		return &terminal{file: file, filter: filter{returns: progress}}
@@ -19,7 +19,8 @@ func Protect(stream io.Writer, progress bool) io.Writer {
 	return stream
 }
 
-// Raw returns the stream behind Protect, for a command that draws on the terminal itself.
+// unfilteredStream returns the stream that filterTerminal wrapped, for commands that control the
+// terminal themselves.
 func Raw(stream io.Writer) io.Writer {
 	if t, ok := stream.(*terminal); ok {
 		return t.file
@@ -42,23 +43,24 @@ func (t *terminal) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Plain returns text without escape sequences and control characters, except newlines and tabs.
+// stripEscapes returns text without escape sequences and control characters, except newlines and
+// tabs.
 func Plain(text string) string { return string(new(filter).text([]byte(text))) }
 
-// Where a filter is in an escape sequence of ECMA-48.
+// The states of an escapeFilter, which follow the escape sequences of ECMA-48.
 const (
 	inText    = iota
-	inEscape  // after ESC, and its intermediate bytes
+	inEscape  // after ESC and its intermediate bytes
 	inControl // after CSI, until the final byte
-	inString  // after OSC, DCS and their like, until the terminator
+	inString  // after OSC, DCS or similar, until the terminator
 )
 
-// filter removes whole escape sequences, so that a coloured boot log stays readable. A sequence
-// or a character may be split between writes. No sequence outlasts its line.
+// escapeFilter removes complete escape sequences, so that a coloured boot log stays readable. A
+// sequence or a UTF-8 character may be split across writes. A newline ends any sequence.
 type filter struct {
 	returns bool
 	state   int
-	partial []byte // the first bytes of a character
+	partial []byte // leading bytes of an incomplete UTF-8 character
 }
 
 func (f *filter) text(p []byte) (out []byte) {

@@ -23,7 +23,8 @@ func TestPlain(t *testing.T) {
 	}
 }
 
-// FuzzFilter: no control character passes, and it does not matter where a write ends.
+// FuzzFilter checks that no control character passes the filter, and that the result does not
+// depend on how the input is split into writes.
 func FuzzFilter(f *testing.F) {
 	for text := range sequences {
 		f.Add(text)

@@ -17,7 +17,7 @@ import (
 	"vmctl/node/api"
 )
 
-// TopCommand is `vmctl top`.
+// topCommand returns `vmctl top`.
 func TopCommand() *cli.Command {
 	return &cli.Command{
 		Name: "top", Usage: "show what hosts and guests take, now or since a time",
@@ -34,7 +34,7 @@ func TopCommand() *cli.Command {
 	}
 }
 
-// week is how long the agent keeps the load of the past.
+// loadHistoryRetention is how long the agent retains load history.
 const week = 7 * 24 * time.Hour
 
 func top(c *cli.Context) error {
@@ -72,14 +72,14 @@ func top(c *cli.Context) error {
 	return live(c, looks, interval, by)
 }
 
-// looks has what both nodes said last.
+// usageSampler holds the most recent usage sample of each node.
 type looks struct {
 	agent  *api.Client
 	last   []api.NodeUsage
-	silent bool // there is another node, and it is not among them
+	silent bool // there is a peer, but it did not respond
 }
 
-// look asks both nodes. One that does not answer is left out.
+// sample queries both nodes. It omits a peer that does not respond.
 func (l *looks) look(ctx context.Context) error {
 	own, err := l.agent.Usage(ctx)
 	if err != nil {
@@ -93,7 +93,7 @@ func (l *looks) look(ctx context.Context) error {
 	return nil
 }
 
-// after is what was taken from the last look on.
+// nextAfter waits for interval and returns the load since the previous sample.
 func (l *looks) after(ctx context.Context, interval time.Duration) (Screen, error) {
 	select {
 	case <-time.After(interval):
@@ -136,20 +136,20 @@ func (s *Screen) print(w *tabwriter.Writer) {
 	}
 }
 
-// live draws the screen anew until its user ends it.
+// runLiveTop redraws the screen at every interval until the user quits.
 func live(c *cli.Context, looks *looks, interval time.Duration, by string) error {
 	to, from := Raw(c.App.Writer).(*os.File), c.App.Reader.(*os.File)
 	before, err := term.MakeRaw(int(from.Fd()))
 	if err != nil {
 		return fmt.Errorf("read keys from the terminal: %w", err)
 	}
-	fmt.Fprint(to, "\x1b[?1049h\x1b[?25l") // a screen of its own, without a cursor
+	fmt.Fprint(to, "\x1b[?1049h\x1b[?25l") // switch to the alternate screen and hide the cursor
 	defer func() {
 		fmt.Fprint(to, "\x1b[?25h\x1b[?1049l")
 		_ = term.Restore(int(from.Fd()), before)
 	}()
 	keys := make(chan byte)
-	go func() { // ends with the process: nothing else reads the terminal
+	go func() { // ends with the process; nothing else reads the terminal
 		letter := make([]byte, 1)
 		for {
 			if _, err := from.Read(letter); err != nil {
@@ -172,7 +172,7 @@ func live(c *cli.Context, looks *looks, interval time.Duration, by string) error
 		case <-c.Context.Done():
 			return nil
 		case key, open := <-keys:
-			const interrupt = 3 // Ctrl-C, which raw terminals do not make a signal
+			const interrupt = 3 // Ctrl-C, which raises no signal in raw mode
 			if !open || key == 'q' || key == interrupt {
 				return nil
 			}
@@ -202,7 +202,7 @@ func (s *Screen) text(by string) string {
 	return fmt.Sprintf("%s, sorted by %s\n\n%s", time.Now().Format(time.TimeOnly), by, table.String())
 }
 
-// draw replaces all that stands on the screen. What does not fit is left out.
+// drawScreen replaces the terminal's contents with text, clipped to the terminal's size.
 func draw(to *os.File, text string) {
 	width, height, err := term.GetSize(int(to.Fd()))
 	if err != nil || width < 1 || height < 1 {

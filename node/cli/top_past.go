@@ -12,10 +12,10 @@ import (
 	"vmctl/node/api"
 )
 
-// columns is how many letters a graph has.
+// graphColumns is the width of a graph in characters.
 const columns = 48
 
-// past shows the load since a time: its mean, its most and a graph.
+// showLoadHistory prints the average load, the peak load and a graph for the given window.
 func past(c *cli.Context, back time.Duration, by string) error {
 	now := time.Now()
 	since, agent := now.Add(-back), api.Loads{Client: Client(c)}
@@ -39,7 +39,7 @@ func past(c *cli.Context, back time.Duration, by string) error {
 	return Show(c, nil, func(w *tabwriter.Writer) { printPast(w, all, history.Points, since, now) })
 }
 
-// nowhere is a column at which nobody looked.
+// noSample marks a graph column without data.
 const nowhere = -1
 
 func printPast(w *tabwriter.Writer, mean Screen, points []api.LoadPoint, since, now time.Time) {
@@ -71,11 +71,13 @@ func printPast(w *tabwriter.Writer, mean Screen, points []api.LoadPoint, since, 
 	}
 }
 
-// line puts a figure of each point into the column of its time.
+// bucketByColumn returns the highest value in each graph column, or noSample for a column without
+// points.
 func line(points []api.LoadPoint, since, now time.Time, figure func(api.LoadPoint) float64) []float64 {
 	out := slices.Repeat([]float64{nowhere}, columns)
 	for _, p := range points {
-		// A point is as long as a column, or shorter, and ends within its own.
+		// A point covers at most the duration of a column and belongs to the column in which it
+		// ends.
 		at := int(float64(columns) * float64(p.Time.Sub(since)-time.Second) / float64(now.Sub(since)))
 		at = min(max(at, 0), columns-1)
 		out[at] = max(out[at], figure(p))
@@ -83,7 +85,7 @@ func line(points []api.LoadPoint, since, now time.Time, figure func(api.LoadPoin
 	return out
 }
 
-// draft draws figures from 0 to most.
+// sparkline draws values as bars on a scale from 0 to maxValue.
 func draft(figures []float64, most float64) string {
 	bars := []rune("▁▂▃▄▅▆▇█")
 	var out strings.Builder

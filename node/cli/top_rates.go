@@ -7,13 +7,14 @@ import (
 	"vmctl/node/api"
 )
 
-// Screen is what hosts and guests take.
+// loadView is the host and guest load that `vmctl top` displays.
 type Screen struct {
 	api.Load
-	silent bool // the other host
+	silent bool // the peer did not respond
 }
 
-// orders are the words that guests can be sorted by, the first letter is the key.
+// guestSortOrders maps each --sort column to its comparison. The first letter of the column is its
+// key in the live display.
 var orders = map[string]func(a, b api.GuestLoad) int{
 	"cpu":     func(a, b api.GuestLoad) int { return cmp.Compare(b.CPU, a.CPU) },
 	"memory":  func(a, b api.GuestLoad) int { return cmp.Compare(b.Memory, a.Memory) },

@@ -47,7 +47,7 @@ func TestScreen(t *testing.T) {
 	}
 }
 
-// TestPast: the night has a graph, with gaps where nobody looked.
+// TestLoadHistory checks the graph of a night's load, including the gaps without samples.
 func TestPast(t *testing.T) {
 	now := time.Date(2026, 1, 2, 9, 0, 0, 0, time.Local)
 	since := now.Add(-columns * 15 * time.Minute)

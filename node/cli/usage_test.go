@@ -9,8 +9,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// TestWrongUsage makes no connection: each is refused before the agent is
-// called, with exit code 2, a reason, and where to read on.
+// TestWrongUsage checks that each usage error is rejected with exit code 2 and an explanation,
+// before the agent is contacted.
 func TestWrongUsage(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("VMCTL_SOCKET", filepath.Join(dir, "none"))
@@ -183,14 +183,16 @@ func TestWrongUsage(t *testing.T) {
 	}
 }
 
-// TestCommaInAPath: what is behind it is no word of its own.
+// TestCommaInAPath checks that a comma in a file name gives a specific error instead of being read
+// as another option.
 func TestCommaInAPath(t *testing.T) {
 	if _, err := Parse("disk", "image=my disk, copy.raw"); err == nil || !strings.Contains(err.Error(), "a comma ends a word") {
 		t.Error(err)
 	}
 }
 
-// words splits a line as a shell does, as far as needed.
+// splitArgs splits a command line at white space. It turns a pair of single quotes into an empty
+// argument, as a shell does.
 func words(line string) []string {
 	list := strings.Fields(line)
 	for i := range list {
@@ -201,7 +203,7 @@ func words(line string) []string {
 	return list
 }
 
-// Every command refuses a flag that it does not know in the same way.
+// TestUnknownFlag checks that every command rejects an unknown flag in the same way.
 func TestUnknownFlag(t *testing.T) {
 	t.Setenv("VMCTL_SOCKET", filepath.Join(t.TempDir(), "none"))
 	var visit func(commands []*cli.Command, path ...string)
@@ -224,7 +226,8 @@ func TestUnknownFlag(t *testing.T) {
 	}
 }
 
-// Every command that needs the agent says the same when there is none.
+// TestNoAgent checks that every command that needs the agent fails in the same way when no agent is
+// running.
 func TestNoAgent(t *testing.T) {
 	t.Setenv("VMCTL_SOCKET", filepath.Join(t.TempDir(), "none"))
 	arguments := map[string][]string{

@@ -194,7 +194,7 @@ func agentText(a *api.GuestAgent) string {
 	return "answers"
 }
 
-// specText writes the spec as the YAML that `vm create -f` reads.
+// specText formats a spec as the YAML that `vm create -f` reads.
 func specText(spec any) string {
 	data, err := json.Marshal(spec)
 	if err != nil {
@@ -259,7 +259,7 @@ func vmLogsCommand() *cli.Command {
 	}
 }
 
-// because is a reason behind what it is for; empty: there is none.
+// reasonSuffix returns ": " followed by reason, or "" if reason is empty.
 func because(reason string) string {
 	if reason == "" {
 		return ""

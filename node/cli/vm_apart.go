@@ -8,8 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// unknownApart warns of names that a guest is kept apart from, and that no guest has. They are not
-// refused: the other one may be made next.
+// antiAffinityWarnings returns a warning for each --apart-from name that matches no guest. Unknown
+// names are not an error, because that guest may be created next.
 func unknownApart(ctx context.Context, agent *api.Client, v api.VM) (warnings []string) {
 	spec, _ := v.Spec.(map[string]any)
 	recovery, _ := spec["recovery"].(map[string]any)
@@ -18,7 +18,7 @@ func unknownApart(ctx context.Context, agent *api.Client, v api.VM) (warnings []
 		return nil
 	}
 	guests, err := agent.VMs(ctx)
-	if err != nil { // what was asked for is done
+	if err != nil { // the command itself has already succeeded
 		return nil
 	}
 	for _, name := range names {

@@ -10,7 +10,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestApartFromNobody: a mistyped name would keep nothing apart.
+// TestApartFromUnknownGuest checks that a mistyped --apart-from name gives a warning, because the
+// rule would have no effect.
 func TestApartFromNobody(t *testing.T) {
 	web := exampleVM
 	web.Spec = vm.Spec{Name: "web", Recovery: vm.Recovery{ApartFrom: []string{"db", "dsn"}}}

@@ -8,7 +8,8 @@ import (
 	"vmctl/vm"
 )
 
-// boardFlags are those of specFlags that say what kind of machine a guest is.
+// platformFlags returns the spec flags for a guest's OS profile, firmware, boot order and built-in
+// devices.
 func boardFlags(change bool) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "os", Usage: "`SYSTEM`: linux, or windows (UEFI, Secure Boot, TPM, SATA, e1000e, a screen, 4G)", DefaultText: "linux", Hidden: change},
@@ -46,7 +47,7 @@ func boardFields(c *cli.Context, fields map[string]any) {
 	fields["cdroms"] = drives
 }
 
-// busFields has the disks of a guest on other buses, as --bus says.
+// addDiskBusFields adds the guest's disk list to fields, with the bus changes that --bus requests.
 func busFields(c *cli.Context, guest string, fields map[string]any) error {
 	if !c.IsSet("bus") {
 		return nil
@@ -72,7 +73,8 @@ func busFields(c *cli.Context, guest string, fields map[string]any) error {
 	return nil
 }
 
-// specOf asks for a guest's spec, of which a list is to be changed in part.
+// fetchSpec gets a guest's current spec from the agent, for commands that change part of a list in
+// the spec.
 func specOf(c *cli.Context, guest string) (spec vm.Spec, err error) {
 	agent := Client(c)
 	defer agent.Close()

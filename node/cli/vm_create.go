@@ -63,12 +63,12 @@ func vmCreate(c *cli.Context) error {
 		}
 		v.Warnings = slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(made.Warnings, text) })
 		Warn(c, v)
-		v.Warnings = append(made.Warnings, v.Warnings...) // those of both, for scripts
+		v.Warnings = append(made.Warnings, v.Warnings...) // JSON output includes the warnings of both calls
 	}
 	return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s created, %s\n", v.Name, v.State) })
 }
 
-// madeOnly says that a guest which could not be started is there all the same.
+// withCreatedHint adds a hint to a start error that the guest was nevertheless created.
 func madeOnly(name string, err error) error {
 	e := *api.AsError(err)
 	e.Hint = strings.TrimSpace(e.Hint + fmt.Sprintf(" The guest %s was created: `vmctl vm start %s` tries to start it again, `vmctl vm rm %s` removes it.", name, name, name))
@@ -100,11 +100,12 @@ func wantedSpec(c *cli.Context) ([]byte, error) {
 	return shownSpec(data), err
 }
 
-// shownTable is how the table of "vm show" begins: a spec has a colon there.
+// showTablePrefix matches the start of the table that `vm show` prints. A spec has a colon after
+// "name" and does not match.
 var shownTable = regexp.MustCompile(`^name {2,}\S`)
 
-// shownSpec is the spec in what "vm show" prints of a guest, as a table or as JSON, or the
-// file as it is. A spec has no such words.
+// extractSpec returns the spec embedded in the table or JSON output of `vm show`. Any other data is
+// returned unchanged; a plain spec matches neither form.
 func shownSpec(data []byte) []byte {
 	if shownTable.Match(data) {
 		_, spec, _ := bytes.Cut(data, []byte("\n\n"))
@@ -124,7 +125,8 @@ func shownSpec(data []byte) []byte {
 	return spec
 }
 
-// readFile reads a spec. A pipe that never ends is left to the process's end.
+// readSpecFile reads a spec file, or standard input if file is "-". On cancellation it abandons a
+// blocked read, which then ends with the process.
 func readFile(c *cli.Context, file string) ([]byte, error) {
 	type result struct {
 		data []byte
@@ -153,7 +155,7 @@ func readBounded(stdin io.Reader, file string) ([]byte, error) {
 	return parse.ReadFile(file)
 }
 
-// forceFlag is the opt-out of admission control.
+// forceFlag returns the --force flag, which bypasses admission control.
 func forceFlag(usage string) cli.Flag {
 	return &cli.BoolFlag{Name: "force", Usage: usage, DisableDefaultText: true}
 }

@@ -68,7 +68,8 @@ func vmDiskMove(c *cli.Context) error {
 	return nil
 }
 
-// displacedText is a remark about a path= disk that is not in the user's file.
+// displacedText returns a note for a path= disk whose data is currently not in the user's file, or
+// "" for other disks.
 func displacedText(d api.DiskFile) string {
 	switch {
 	case d.Returning:

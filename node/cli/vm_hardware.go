@@ -86,7 +86,8 @@ func refit(argument string, do func(c *cli.Context, agent api.Fitting, name, wha
 	}
 }
 
-// limitFlags say how far a guest can grow, and what it may take. 0 is none.
+// limitFlags returns the flags for a guest's hotplug maximums and resource limits. A value of 0
+// means none.
 func limitFlags(change bool) []cli.Flag {
 	none := YesNo(change, "unchanged", "none")
 	return []cli.Flag{

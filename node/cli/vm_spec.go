@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/parse"
 )
 
-// specFlags are the flags that describe a guest; each has the word of the spec
-// file. Those of a change leave alone what is not said.
+// specFlags returns the flags that describe a guest, named after the keys of the spec file. change
+// is set for `vm set`, where an omitted flag leaves its setting unchanged.
 func specFlags(change bool) []cli.Flag {
 	otherwise := func(text string) string {
 		if change {
@@ -20,8 +20,8 @@ func specFlags(change bool) []cli.Flag {
 		}
 		return text
 	}
-	// Those of a guest's files are known to a change, too, so that the agent can say
-	// what to do instead.
+	// `vm set` also accepts the flags for a guest's files, as hidden flags, so that the agent can
+	// explain what to do instead.
 	return slices.Concat([]cli.Flag{
 		&cli.IntFlag{Name: "cpus", Usage: "`NUMBER` of virtual CPUs", DefaultText: otherwise("1")},
 		&cli.StringFlag{Name: "memory", Usage: "memory `SIZE`, such as 512M or 2GiB", DefaultText: otherwise("512M")},
@@ -78,8 +78,8 @@ const nicWords = `   --nic user,forward=tcp:127.0.0.1:8080:80
       more words: mac=52:54:00:12:34:56, model=virtio|e1000e, removable=true, vlan=20,
       filter=off (it may send with other MAC addresses), ip=10.0.0.5 (it may send with no other)`
 
-// specFields turns the flags that were given into fields of the spec file, so
-// that one strict parser judges both.
+// specFields converts the given flags into spec file fields, so that the same strict parser
+// validates flags and files.
 func specFields(c *cli.Context) (map[string]any, error) {
 	if err := checkEmpty(c); err != nil {
 		return nil, err
@@ -172,7 +172,7 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	return fields, nil
 }
 
-// recoveryFields are the words of a recovery policy that were given.
+// recoveryFields returns the recovery policy fields for the flags that were given.
 func recoveryFields(c *cli.Context) map[string]any {
 	fields := map[string]any{}
 	for flag, field := range map[string]string{
@@ -189,7 +189,7 @@ func recoveryFields(c *cli.Context) map[string]any {
 	if c.IsSet("after") {
 		after := []string{}
 		for _, name := range c.StringSlice("after") {
-			if name != "" { // an empty one clears the list
+			if name != "" { // an empty name clears the list
 				after = append(after, name)
 			}
 		}
@@ -198,9 +198,9 @@ func recoveryFields(c *cli.Context) map[string]any {
 	return fields
 }
 
-// checkEmpty refuses a flag that says nothing: an empty variable of a script, or a
-// 0 where nobody has said anything, must not become a default in silence. Sizes are
-// read here, so that a mistake is told of the flag, not of the spec that it goes into.
+// rejectEmptyFlags rejects empty and zero flag values. An unset variable in a script, or a 0 that
+// the spec reads as unset, must not silently select the default. Sizes are parsed here so that an
+// error names the flag rather than the spec field.
 func checkEmpty(c *cli.Context) error {
 	for _, flag := range specFlags(false) {
 		name := flag.Names()[0]
@@ -223,7 +223,7 @@ func checkEmpty(c *cli.Context) error {
 			}
 			value = int(size)
 		}
-		if (value == 0 || value == 0.0) && !slices.Contains([]string{"priority", "resync-rate", "max-cpus", "cpu-limit", "cpu-weight", "max-slowdown"}, name) { // there 0 is one
+		if (value == 0 || value == 0.0) && !slices.Contains([]string{"priority", "resync-rate", "max-cpus", "cpu-limit", "cpu-weight", "max-slowdown"}, name) { // 0 is valid for these flags
 			return Wrong(c, "--%s 0: use more than 0; %s is the default", name, flag.(cli.DocGenerationFlag).GetDefaultText())
 		}
 	}

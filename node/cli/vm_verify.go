@@ -67,7 +67,7 @@ func verifyProgress(v api.Verification) string {
 		Progress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds))
 }
 
-// verifiedText is the outcome of a verification.
+// verifiedText formats the result of a verification.
 func verifiedText(v api.Verification) string {
 	text := fmt.Sprintf("%s, %s compared", v.State, Bytes(v.ComparedBytes))
 	if v.State == api.VerifyRepaired {
@@ -82,7 +82,7 @@ func verifiedText(v api.Verification) string {
 	return text
 }
 
-// verifiedLine is how `vm show` has it.
+// lastVerifiedText formats the time and result of the last verification for `vm show`.
 func verifiedLine(v *api.Verification) string {
 	if v == nil {
 		return "never"

@@ -14,11 +14,11 @@ import (
 	"vmctl/node/api"
 )
 
-// replicaSynced is what may be waited for besides a run state.
+// replicaSynced is the only --state value that refers to the replica rather than to a run state.
 const replicaSynced = "synced"
 
-// states are the words that the state of a guest may have: QEMU's, and ours
-// for a guest without one, without a lease, or without an answer.
+// guestStates lists the possible states of a guest: QEMU's run states, plus "stopped" (no QEMU
+// process), "frozen" (no lease) and "unknown" (no response).
 var states = []string{
 	"running", "paused", "stopped", "frozen", "unknown", "prelaunch", "inmigrate", "postmigrate", "finish-migrate", "save-vm",
 	"restore-vm", "shutdown", "suspended", "io-error", "guest-panicked", "internal-error", "watchdog", "debug", "colo",
@@ -67,7 +67,8 @@ func vmWait(c *cli.Context) error {
 	return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s\n", v.Name, want) })
 }
 
-// awaitState returns the guest once it is as wanted, or as it was last seen.
+// awaitState polls until the guest reaches the wanted state. On failure it returns the guest as
+// last seen, with the error.
 func awaitState(ctx context.Context, agent *api.Client, name, want string) (last api.VM, err error) {
 	ticker := time.NewTicker(waitEvery)
 	defer ticker.Stop()

@@ -7,8 +7,8 @@ import (
 	"vmctl/vm/watchdog"
 )
 
-// watchdogCommand is the process that feeds the host's watchdog. The agent starts
-// it; people do not.
+// watchdogCommand returns the hidden command that feeds the host's watchdog. Only the agent starts
+// it.
 func watchdogCommand() *cli.Command {
 	return &cli.Command{
 		Name: "watchdog", Hidden: true, ArgsUsage: "DEVICE SOCKET",

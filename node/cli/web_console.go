@@ -16,7 +16,7 @@ import (
 	"vmctl/vm/parse"
 )
 
-// ConsoleCommand is `vmctl console`.
+// webConsoleCommand returns the `vmctl console` command group.
 func ConsoleCommand() *cli.Command {
 	rights := func() []cli.Flag {
 		return []cli.Flag{
@@ -41,7 +41,7 @@ func ConsoleCommand() *cli.Command {
 
 func action(do func(*cli.Context, api.Gate) error, arguments ...string) cli.ActionFunc {
 	return func(c *cli.Context) error {
-		if c.Command.Name == "user" && c.NArg() > 1 { // the second word is most likely the password
+		if c.Command.Name == "user" && c.NArg() > 1 { // the extra argument is probably the password: do not quote it
 			return Wrong(c, "too many arguments: give only the name; the password is asked for, or read from standard input")
 		}
 		if _, err := Arguments(c, arguments...); err != nil {
@@ -97,7 +97,7 @@ func password(c *cli.Context) (string, error) {
 		data, err := parse.ReadAll(c.App.Reader, "the password")
 		return strings.TrimRight(string(parse.UTF8(data)), "\r\n"), err
 	}
-	was, err := term.MakeRaw(int(terminal.Fd())) // so Ctrl-C ends the question, and leaves the terminal as it was
+	was, err := term.MakeRaw(int(terminal.Fd())) // raw mode lets Ctrl-C end the prompt with the terminal restored
 	if err != nil {
 		return "", err
 	}

@@ -17,7 +17,7 @@ import (
 	"vmctl/node/api"
 )
 
-// keeper notes what the agent is asked.
+// fakeGatekeeper records the web console requests that reach the agent.
 type keeper struct {
 	options  chan api.ConsoleOptions
 	accounts chan api.Account
@@ -55,7 +55,8 @@ type outcome struct {
 	err         error
 }
 
-// consoleAgent gives a way to run `vmctl console` with words and a standard input.
+// startConsoleAgent starts a fake agent and returns a function that runs `vmctl console` with the
+// given arguments and standard input.
 func consoleAgent(t *testing.T) (keeper, func(words, input string) outcome) {
 	k, socket := keeper{make(chan api.ConsoleOptions, 9), make(chan api.Account, 9)}, filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", socket)

@@ -69,7 +69,8 @@ func witnessRun(c *cli.Context) error {
 	})
 }
 
-// porterLine starts this very program again, even if its file is another's by now.
+// handshakeHelperExec returns the command line of the TLS handshake helper. It uses /proc/self/exe,
+// so that the helper is the running binary even if the file has since been replaced.
 func porterLine(c *cli.Context) porter.Command {
 	args := []string{"vmctl"}
 	if c.Bool("verbose") {
@@ -78,8 +79,8 @@ func porterLine(c *cli.Context) porter.Command {
 	return porter.Command{Path: "/proc/self/exe", Args: append(args, "porter"), Env: os.Environ()}
 }
 
-// porterCommand is the process that makes a witness's handshakes. The witness
-// starts it; people do not.
+// handshakeHelperCommand returns the hidden command that performs TLS handshakes for a witness.
+// Only the witness starts it.
 func porterCommand() *cli.Command {
 	return &cli.Command{
 		Name: "porter", Hidden: true,
