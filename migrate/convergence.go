@@ -5,88 +5,87 @@ import (
 	"time"
 )
 
-// Goal says how long a guest may stand still to be moved.
+// Goal sets the downtime and throttling limits of a migration.
 type Goal struct {
-	Downtime time.Duration // aimed at
-	Limit    time.Duration // accepted, where the aim cannot be met
-	Slowdown float64       // the part of its time, 0 to 1, that the guest may lose to get there
+	Downtime time.Duration // target downtime
+	Limit    time.Duration // maximum downtime, if the target cannot be met
+	Slowdown float64       // maximum throttling, as a fraction of run time (0 to 1)
 }
 
-// DefaultSlowdown is the Slowdown of a move whose user names none.
+// DefaultSlowdown is the Goal.Slowdown used if the user sets none.
 const DefaultSlowdown = 0.5
 
-// Round is one copy of what the guest had changed of its memory since the one before.
+// Round describes one pre-copy round, which sends the memory dirtied since the previous round.
 type Round struct {
-	Bytes  int64         // of memory, as the guest has it
-	Span   time.Duration // in which the guest wrote them; 0: this is the first, and has all
-	Sent   time.Duration // until the destination had them
-	Waited time.Duration // of that, to send no faster than allowed
-	Pause  time.Duration // the guest stood still for, but to be slowed
-	// Rate is how many bytes have got through in a second when there was much to send; 0:
-	// that is not known.
+	Bytes  int64         // dirty memory, uncompressed
+	Span   time.Duration // time in which it was dirtied; 0 for the initial full copy
+	Sent   time.Duration // time until the destination had received it
+	Waited time.Duration // part of Sent spent on the bandwidth limit
+	Pause  time.Duration // time the guest was paused, excluding throttling
+	// Rate is the throughput in bytes per second measured during bulk transfers, or 0 if unknown.
 	Rate int64
 }
 
-// Verdict is what comes after a round.
+// Verdict is the decision after a round.
 type Verdict string
 
 // The verdicts.
 const (
-	Again    Verdict = "again"     // another round is worth it
-	HandOver Verdict = "hand over" // the rest is small enough for the guest to stand still
-	GiveUp   Verdict = "give up"   // it never will be
+	Again    Verdict = "again"     // run another round
+	HandOver Verdict = "hand over" // the remainder is small enough for stop-and-copy
+	GiveUp   Verdict = "give up"   // pre-copy will not converge
 )
 
 const (
-	// better is what a round must reduce the expected downtime to, to count as progress.
+	// progressRatio is the fraction of the best expected downtime that a round must beat to count
+	// as progress.
 	better = 0.8
-	// patience is how many rounds without progress change the terms.
+	// maxStalledRounds is the number of rounds without progress after which throttling or the
+	// allowed downtime is increased.
 	patience = 3
-	// slowStep is by how much a guest is slowed at once.
+	// slowdownStep is the amount by which throttling is increased.
 	slowStep = 0.25
 )
 
-// Convergence is the stopping rule of the copy of a running guest. After each round it
-// compares how fast the guest writes with how fast the link takes it. As long as rounds
-// shorten the downtime that is to be expected, there is another one. When they do not,
-// the guest is slowed, then a longer downtime is accepted, in steps, each up to its limit;
-// then the rule gives up. So it ends for every guest and every link. Where it is not the
-// guest's writes that would keep it still, more rounds are of no use: each stops it for
-// nearly as long as its move. Then what it takes is accepted at once, up to the limit.
+// Convergence decides when pre-copy ends. After each round it estimates the downtime from the dirty
+// rate and the link's throughput, and continues while that estimate shrinks. When progress stalls,
+// it first throttles the guest and then allows more downtime, each in steps up to its limit, and
+// finally gives up. It therefore terminates for every guest and link.
 //
-// A round takes some time however little it has: the way there and back, and what both
-// hosts do for it. Only the rest says how fast the link is, and only the rest gets less when
-// the guest is slowed.
+// Every round has a fixed overhead: the round trip and the work on both hosts. Only the remaining
+// time indicates the link's throughput, and only that part shrinks with throttling. If the overhead
+// dominates, further rounds are useless, because each pauses the guest almost as long as the
+// switchover would. The expected downtime is then accepted at once, up to the limit.
 type Convergence struct {
 	goal     Goal
 	allowed  time.Duration
-	best     time.Duration // expected downtime of the best round on the present terms
+	best     time.Duration // lowest expected downtime under the current limits
 	stalled  int
 	slowdown float64
-	shortest sending // of all rounds; took is 0 before the first
-	writes   float64 // bytes a second
-	link     float64 // the same; 0: not known
+	shortest sending // fastest round so far; zero before the first
+	writes   float64 // bytes per second
+	link     float64 // bytes per second; 0 if unknown
 	fixed    time.Duration
-	expected time.Duration // fixed, and what the guest's writes add to it
+	expected time.Duration // overhead plus the time to send dirty memory
 }
 
-// sending is what a round took.
+// transfer is the size and duration of a round.
 type sending struct {
 	bytes int64
 	took  time.Duration
 }
 
-// telling is by how many bytes two rounds have to differ to say how fast the link is. With
-// less, it is chance which of them took longer.
+// minSizeDifference is the number of bytes by which two rounds must differ to estimate the link's
+// throughput. Below that, the difference in duration is noise.
 const telling = 1 << 20
 
-// NewConvergence begins with the aim of a goal.
+// NewConvergence returns a Convergence that initially allows the goal's target downtime.
 func NewConvergence(goal Goal) *Convergence {
 	goal.Limit = max(goal.Limit, goal.Downtime)
 	return &Convergence{goal: goal, allowed: goal.Downtime}
 }
 
-// measure finds out how fast the link is.
+// updateLinkRate updates the estimate of the link's throughput.
 func (c *Convergence) measure(now sending, known int64) {
 	if c.link == 0 {
 		c.link = float64(known)
@@ -100,22 +99,22 @@ func (c *Convergence) measure(now sending, known int64) {
 	if more >= telling && longer >= short.took {
 		c.link = rate(more, longer)
 	} else {
-		c.link = max(c.link, rate(now.bytes, now.took)) // it takes that at least
+		c.link = max(c.link, rate(now.bytes, now.took)) // a lower bound
 	}
 }
 
-// Next takes a round in and says what to do.
+// Next records a completed round and returns what to do next.
 func (c *Convergence) Next(r Round) Verdict {
 	now := sending{r.Bytes, r.Sent - r.Waited}
 	c.measure(now, r.Rate)
-	if r.Span == 0 { // which says nothing of what the guest changes
+	if r.Span == 0 { // the initial copy reveals no dirty rate
 		return Again
 	}
 	c.writes = rate(r.Bytes, r.Span)
 	carried := time.Duration(float64(now.bytes) / max(c.link, 1) * float64(time.Second))
 	c.fixed = r.Pause + max(now.took-carried, 0)
-	// While this round was on its way the guest has written what the last one, which
-	// nothing holds back, will have to carry.
+	// The final round, which is not rate-limited, must send what the guest dirtied while this round
+	// was in transit.
 	c.expected = c.fixed + time.Duration(float64(carried)*float64(r.Sent)/float64(max(r.Span, time.Millisecond)))
 	switch {
 	case c.expected <= c.allowed:
@@ -150,29 +149,29 @@ func rate(bytes int64, span time.Duration) float64 {
 	return float64(bytes) / max(span, time.Millisecond).Seconds()
 }
 
-// Slowdown is the part of its time that the guest is to lose at present.
+// Slowdown returns the current throttling as a fraction of the guest's run time.
 func (c *Convergence) Slowdown() float64 { return c.slowdown }
 
-// Allowed is the downtime accepted at present.
+// AllowedDowntime returns the downtime that is currently accepted.
 func (c *Convergence) Allowed() time.Duration { return c.allowed }
 
-// Expected is how long the guest would stand still if it were moved at once.
+// ExpectedDowntime returns the estimated downtime of an immediate switchover.
 func (c *Convergence) Expected() time.Duration { return c.expected }
 
-// Writes and Link are how much the guest writes, and the link takes, a second.
+// DirtyRate returns how many bytes per second the guest dirties.
 func (c *Convergence) Writes() int64 { return int64(c.writes) }
 
-// Link is how much the link has taken a second.
+// LinkRate returns the link's estimated throughput in bytes per second.
 func (c *Convergence) Link() int64 { return int64(c.link) }
 
-// Busy says whether it is the guest's writes that would keep it still for so long, and not
-// what any round takes.
+// IsDirtyRateBound reports whether the expected downtime is dominated by the guest's writes rather
+// than by the fixed overhead.
 func (c *Convergence) Busy() bool { return c.expected > 2*c.fixed }
 
-// Fixed is how long the guest would stand still if it wrote nothing.
+// Overhead returns the downtime of a guest that dirties no memory.
 func (c *Convergence) Fixed() time.Duration { return c.fixed }
 
-// Why says why the rule has given up, and what can be done.
+// Failure returns an error that explains a GiveUp verdict and how to proceed.
 func (c *Convergence) Why() error {
 	still := fmt.Sprintf("so that it would stand still for %v, not for %v", c.expected.Round(10*time.Millisecond), c.allowed)
 	if !c.Busy() {

@@ -6,18 +6,18 @@ import (
 	"time"
 )
 
-// copied is a guest that changes some of its memory all the time, behind a link.
+// simulatedGuest models a guest that dirties memory at a constant rate, and its migration link.
 type copied struct {
-	writes, set float64       // bytes a second, and how many different ones
-	link        float64       // bytes a second
-	delay       time.Duration // of the link
-	busy        time.Duration // that the hosts need now and then, for other reasons
+	writes, set float64       // dirty rate in bytes per second; working set in bytes
+	link        float64       // bytes per second
+	delay       time.Duration // link latency
+	busy        time.Duration // occasional extra delay from load on the hosts
 }
 
-// memory is what the first round has.
+// guestMemory is the size of the initial round.
 const memory = 512 << 20
 
-// move plays the rounds until the rule decides.
+// migrate simulates rounds until Convergence decides.
 func (g copied) move(goal Goal) (verdict Verdict, rounds int, c *Convergence) {
 	c = NewConvergence(goal)
 	send := func(bytes float64) time.Duration {
@@ -38,8 +38,9 @@ func (g copied) move(goal Goal) (verdict Verdict, rounds int, c *Convergence) {
 	return Again, rounds, c
 }
 
-// TestConvergence: the rule ends for every guest and link, at a downtime that is allowed,
-// and asks no more of a guest than it must. What is far or busy is not the guest's fault.
+// TestConvergence checks that pre-copy ends for every guest and link, within the allowed downtime,
+// and that the guest is throttled only when necessary. Link latency or a busy host must not cause
+// throttling.
 func TestConvergence(t *testing.T) {
 	const mb = 1e6
 	goal := Goal{Downtime: 100 * time.Millisecond, Limit: 2 * time.Second, Slowdown: 0.5}

@@ -1,7 +1,7 @@
-// Package migrate has what moving a running guest to the other node consists of: the
-// phases, in the field's own words, and how long each took.
+// Package migrate defines the phases of a live migration and the rule that decides when pre-copy
+// has converged.
 //
-// It must not know leases, the store or how the peer is found. Who moves a guest stands
-// in node/commands; until the handover the source goes on whatever fails, and after it
+// It must not depend on leases, the store or peer discovery. Package node/service drives
+// migrations. Until the switchover, any failure leaves the guest running on the source; afterwards
 // the destination owns the guest.
 package migrate

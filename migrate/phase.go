@@ -2,34 +2,34 @@ package migrate
 
 import "time"
 
-// Phase is a stretch of a move.
+// Phase is a stage of a migration.
 type Phase string
 
-// The phases, in their order.
+// The phases, in order.
 const (
-	PreMigration Phase = "pre-migration" // everything that could fail later is checked
-	Reservation  Phase = "reservation"   // the destination makes room for the guest
-	PreCopy      Phase = "pre-copy"      // disks and memory are copied while the guest runs
-	StopAndCopy  Phase = "stop-and-copy" // the guest stands still, the rest is copied
-	Commitment   Phase = "commitment"    // the destination becomes its owner, in one durable step
-	Activation   Phase = "activation"    // the guest runs on the destination
-	PostCopy     Phase = "post-copy"     // in that mode: it runs there, and its memory follows
+	PreMigration Phase = "pre-migration" // check everything that could fail later
+	Reservation  Phase = "reservation"   // the destination reserves space for the guest
+	PreCopy      Phase = "pre-copy"      // copy disks and memory while the guest runs
+	StopAndCopy  Phase = "stop-and-copy" // pause the guest and copy the remainder
+	Commitment   Phase = "commitment"    // transfer ownership in one durable step
+	Activation   Phase = "activation"    // resume the guest on the destination
+	PostCopy     Phase = "post-copy"     // post-copy mode only: fetch memory while the guest runs
 )
 
-// Stretch is a phase and how long it took.
+// PhaseTime is a completed phase and its duration.
 type Stretch struct {
 	Phase Phase
 	Took  time.Duration
 }
 
-// Course is how a move went so far. The zero value has not begun.
+// Timeline records the phases of a migration. The zero value has not started.
 type Course struct {
 	ended []Stretch
 	phase Phase
 	began time.Time
 }
 
-// Enter ends the phase under way and begins another.
+// Enter ends the current phase and begins the given one.
 func (c *Course) Enter(phase Phase, now time.Time) {
 	if c.phase != "" {
 		c.ended = append(c.ended, Stretch{c.phase, now.Sub(c.began)})
@@ -40,8 +40,8 @@ func (c *Course) Enter(phase Phase, now time.Time) {
 // End ends the last phase.
 func (c *Course) End(now time.Time) { c.Enter("", now) }
 
-// Phase is the one under way.
+// Phase returns the current phase, or "" if there is none.
 func (c *Course) Phase() Phase { return c.phase }
 
-// Ended are the phases that are over, in order.
+// Completed returns the completed phases in order.
 func (c *Course) Ended() []Stretch { return c.ended }

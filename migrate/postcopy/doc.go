@@ -1,10 +1,10 @@
-// Package postcopy brings the memory of a guest that runs on this node already from the node
-// on which it stood still: what the guest wants first, and the rest behind its back.
+// Package postcopy transfers the memory of a guest that already runs on the destination of a
+// post-copy migration. Faulted pages are fetched on demand, and the rest in the background.
 //
-// It must not know who owns the guest, how nodes find each other, or QEMU's stream.
+// It must not depend on guest ownership, peer discovery or QEMU's migration stream.
 //
 // Invariants:
-//   - the memory on the other node does not change, so any page may be asked for again,
-//     over any connection;
-//   - a lost connection makes the guest wait, and nothing else, until Patience is over.
+//   - The memory on the source does not change, so any page may be requested again over any
+//     connection.
+//   - A lost connection only blocks the guest, until Config.ReconnectTimeout expires.
 package postcopy

@@ -12,10 +12,11 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Taker is what runs the guest, and takes its memory page by page. Put leaves out what
-// it has; End says that all else is zero.
+// GuestMemory is the RAM of the running guest, which is filled page by page. Put skips pages that
+// are already present. End declares all remaining pages to be zero.
 type Taker interface {
-	// Next waits for the next page that the guest wants. io.EOF: it has all.
+	// Next waits for the next page fault and returns its offset. It returns io.EOF once all pages
+	// are present.
 	Next() (offset int64, err error)
 	Has(offset int64) bool
 	Put(offset int64, data []byte) error
@@ -23,35 +24,35 @@ type Taker interface {
 	Close() error
 }
 
-// Config is one guest's memory on its way.
+// Config configures the transfer of one guest's memory.
 type Config struct {
 	Taker Taker
-	Size  int64 // of the RAM, bytes
-	// Dial opens a connection to who serves the memory. ErrGone: it is not there any more.
+	Size  int64 // RAM size in bytes
+	// Dial connects to the source. It returns ErrGone if the source no longer has the memory.
 	Dial func(ctx context.Context) (*wire.Conn, error)
-	// Patience is how long the guest may wait for a lost connection.
+	// ReconnectTimeout is how long the guest may wait for a lost connection to be restored.
 	Patience time.Duration
 	Log      *slog.Logger
 }
 
-// Errors that end a pull before all of the memory is here. The guest has lost it.
+// Errors that end a Pull before all memory has arrived. The missing memory is lost.
 var (
 	ErrGone = errors.New("the other node does not have the guest's memory any more")
 	errLost = errors.New("the other node, which has the rest of the guest's memory, cannot be reached")
 )
 
 const (
-	// ahead is how many chunks are asked for before the first has come. What the guest
-	// wants waits behind them on the link.
+	// pipelineDepth is the number of background chunk requests in flight. Faulted pages queue
+	// behind them on the link.
 	ahead = 3
-	// around is how much comes with a page that the guest wants.
+	// faultWindow is the size of the aligned range that is fetched with a faulted page.
 	around = 16 * page
-	// again is the wait before a connection is tried anew.
+	// redialInterval is the delay before reconnecting.
 	again = 200 * time.Millisecond
 )
 
-// Pull is a guest's memory on its way. It goes on until all is here, it is lost, or
-// Close.
+// Pull fetches a guest's memory from the source. It runs until all memory has arrived, the memory
+// is lost, or Close is called.
 type Pull struct {
 	config Config
 	cancel context.CancelCauseFunc
@@ -62,15 +63,15 @@ type Pull struct {
 	done   chan struct{}
 
 	mu    sync.Mutex
-	zero  []uint64  // a bit a page that is known to be zero; none is sent unless it is wanted
-	heard time.Time // when something came last
-	came  int64     // bytes of the chunks that have come
+	zero  []uint64  // bitmap of known zero pages, installed only on a fault
+	heard time.Time // when data last arrived
+	came  int64     // bytes of background chunks received
 	total int64
-	over  bool // the outcome is known, and is err
+	over  bool // err is final
 	err   error
 }
 
-// Start serves the guest's wishes at once, and the rest from Begin on.
+// Start begins serving page faults. The background transfer waits for StartBackground.
 func Start(config Config) *Pull {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	p := &Pull{
@@ -78,7 +79,7 @@ func Start(config Config) *Pull {
 		zero: make([]uint64, (config.Size/page+63)/64),
 	}
 	context.AfterFunc(ctx, func() { config.Taker.Close() })
-	p.all.Go(func() { p.end(p.listen(ctx)) }) // which hears when all is here
+	p.all.Go(func() { p.end(p.listen(ctx)) }) // returns when all pages are present
 	p.all.Go(func() { p.fail(p.keep(ctx, p.serveWanted)) })
 	p.all.Go(func() { p.fail(p.behind(ctx)) })
 	go func() {
@@ -88,13 +89,13 @@ func Start(config Config) *Pull {
 	return p
 }
 
-// Begin has the rest of the memory come too.
+// StartBackground starts fetching the pages that the guest has not touched.
 func (p *Pull) Begin() { p.once.Do(func() { close(p.begin) }) }
 
-// Done is closed when it is over.
+// Done returns a channel that is closed when the transfer has ended.
 func (p *Pull) Done() <-chan struct{} { return p.done }
 
-// Err is nil if all of the memory is here; after Done.
+// Err waits for the transfer to end, and returns nil if all memory has arrived.
 func (p *Pull) Err() error {
 	<-p.done
 	p.mu.Lock()
@@ -102,21 +103,20 @@ func (p *Pull) Err() error {
 	return p.err
 }
 
-// Close gives it up if it is not over. The guest stands still where it wants a page that
-// is not here.
+// Close aborts an unfinished transfer. The guest then blocks when it touches a missing page.
 func (p *Pull) Close() {
 	p.fail(context.Canceled)
 	<-p.done
 }
 
-// Progress is how much of the memory has come, and how much there is, in bytes.
+// Progress returns the received and the total bytes of the background transfer.
 func (p *Pull) Progress() (came, total int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.came, p.total
 }
 
-// end settles the outcome, unless it is known.
+// finish stops the transfer with the result err, unless it already has a result.
 func (p *Pull) end(err error) {
 	p.mu.Lock()
 	if !p.over {
@@ -126,7 +126,7 @@ func (p *Pull) end(err error) {
 	p.cancel(err)
 }
 
-// fail is end, if something is wrong.
+// fail calls finish if err is not nil.
 func (p *Pull) fail(err error) {
 	if err != nil {
 		p.end(err)
@@ -139,14 +139,15 @@ func (p *Pull) touch() {
 	p.heard = time.Now()
 }
 
-// cameSince says whether something has come after a moment.
+// receivedSince reports whether any data has arrived after moment.
 func (p *Pull) cameSince(moment time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.heard.After(moment)
 }
 
-// listen hands on what the guest wants.
+// readFaults queues the guest's page faults for fetching. It resolves faults on known zero pages
+// locally.
 func (p *Pull) listen(ctx context.Context) error {
 	for {
 		offset, err := p.config.Taker.Next()
@@ -170,9 +171,9 @@ func (p *Pull) listen(ctx context.Context) error {
 	}
 }
 
-// keep runs do on a connection, and on another one when that is lost.
+// withReconnect runs do on a connection, and again on a new one whenever the connection is lost.
 func (p *Pull) keep(ctx context.Context, do func(context.Context, *wire.Conn) error) error {
-	var failed time.Time // since when nothing works
+	var failed time.Time // start of the current outage
 	for {
 		conn, err := p.config.Dial(ctx)
 		if err == nil {
@@ -202,7 +203,7 @@ func (p *Pull) keep(ctx context.Context, do func(context.Context, *wire.Conn) er
 	}
 }
 
-// takerError is no fault of a connection.
+// guestMemoryError marks an error from GuestMemory, which reconnecting cannot fix.
 type takerError struct{ error }
 
 func (e *takerError) Unwrap() error { return e.error }

@@ -21,7 +21,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// guest takes memory, and wants a page of it now and then.
+// fakeGuest is a GuestMemory whose page faults the test injects.
 type guest struct {
 	t      *testing.T
 	mu     sync.Mutex
@@ -69,7 +69,7 @@ func (g *guest) Put(offset int64, data []byte) error {
 func (g *guest) End() error   { close(g.ended); return nil }
 func (g *guest) Close() error { g.once.Do(func() { close(g.closed) }); return nil }
 
-// want waits for a page as a processor does.
+// fault injects a page fault, as a vCPU would.
 func (g *guest) want(offset int64) {
 	select {
 	case g.wants <- offset:
@@ -78,7 +78,7 @@ func (g *guest) want(offset int64) {
 	}
 }
 
-// memoryFile has pages of all kinds, and holes.
+// memoryFile creates a memory file with zero, compressible and random pages, and holes.
 func memoryFile(t *testing.T, size int) (*os.File, []byte) {
 	t.Helper()
 	file, err := os.Create(filepath.Join(t.TempDir(), "memory"))
@@ -109,11 +109,11 @@ func memoryFile(t *testing.T, size int) (*os.File, []byte) {
 	return file, content
 }
 
-// link gives connections to whoever serves the memory, and cuts each after some bytes.
+// flakyLink dials connections to Serve and cuts each after a number of bytes.
 type link struct {
 	t      *testing.T
 	memory *os.File
-	cut    func() int // after how many bytes; 0: never
+	cut    func() int // returns the bytes until the cut; 0 for never
 	serves sync.WaitGroup
 	sent   atomic.Int64
 	dials  int
@@ -164,10 +164,10 @@ func connOf(t *testing.T, fd int) net.Conn {
 	return conn
 }
 
-// TestAllComes: whatever the guest wants meanwhile, and wherever the link is cut, it has
-// the memory in the end.
+// TestAllMemoryArrives checks that the guest ends up with the right memory, whichever pages it
+// faults on and wherever the link is cut.
 func TestAllComes(t *testing.T) {
-	const size = 8<<20 + 3*page // the last chunk is a part of one
+	const size = 8<<20 + 3*page // the last chunk is partial
 	file, content := memoryFile(t, size)
 	random := rand.New(rand.NewPCG(3, 4))
 	for name, cut := range map[string]func() int{
@@ -177,7 +177,7 @@ func TestAllComes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			guest, link := newGuest(t, size), &link{t: t, memory: file, cut: cut}
 			p := Start(Config{Taker: guest, Size: size, Dial: link.Dial, Patience: time.Minute, Log: slog.New(slog.DiscardHandler)})
-			guest.want(7 * page) // while it is loaded
+			guest.want(7 * page) // as while QEMU loads the device state
 			for !guest.Has(7 * page) {
 				time.Sleep(time.Millisecond)
 			}
@@ -206,7 +206,7 @@ func TestAllComes(t *testing.T) {
 	}
 }
 
-// TestLost: a guest whose memory is gone, or out of reach for too long, is told so.
+// TestSourceLost checks that a Pull fails if the memory is gone or stays unreachable.
 func TestLost(t *testing.T) {
 	for name, test := range map[string]struct{ dial, want error }{
 		"gone":        {ErrGone, ErrGone},
@@ -228,7 +228,7 @@ func TestLost(t *testing.T) {
 	}
 }
 
-// TestClosed: a pull that is given up leaves nothing behind, and says so.
+// TestClose checks that an aborted Pull closes its connections and reports the cancellation.
 func TestClosed(t *testing.T) {
 	file, _ := memoryFile(t, 1<<20)
 	guest, link := newGuest(t, 1<<20), &link{t: t, memory: file, cut: func() int { return 0 }}
@@ -240,7 +240,7 @@ func TestClosed(t *testing.T) {
 	}
 }
 
-// TestRate: chunks keep to the rate, and what the guest waits for is not held back.
+// TestRateLimit checks that background chunks obey the rate limit and that page faults bypass it.
 func TestRate(t *testing.T) {
 	const size, rate = 8 << 20, 1 << 20
 	file, _ := memoryFile(t, size)

@@ -15,7 +15,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Kinds of frames. An answer follows each question, in their order.
+// Frame kinds. Each request gets one response, in order.
 const (
 	kindAsk  wire.Kind = 64
 	kindPart wire.Kind = 65
@@ -24,32 +24,32 @@ const (
 
 const (
 	page = 4096
-	// chunk is what is asked for at once behind the guest's back.
+	// chunkSize is the size of a background request.
 	chunk = 256 << 10
 )
 
-// ask is a question for a part of the memory; Size 0: which chunks are not empty?
+// readRequest asks for a range of memory. Size 0 asks for the chunkMap instead.
 type ask struct {
 	Offset int64 `msgpack:"offset"`
 	Size   int   `msgpack:"size"`
 }
 
-// part is an answer. Data may be packed, by zstd.
+// readResponse carries a range of memory. Data is compressed with zstd if Packed is set.
 type part struct {
 	Data   []byte `msgpack:"data"`
 	Packed bool   `msgpack:"packed,omitempty"`
 }
 
-// filled has a bit a chunk that may hold something else than zeroes.
+// chunkMap has one bit per chunk, which is set if the chunk may contain non-zero data.
 type filled struct {
 	Chunks []byte `msgpack:"chunks"`
 }
 
 func (f filled) has(n int64) bool { return n/8 < int64(len(f.Chunks)) && f.Chunks[n/8]&(1<<(n%8)) != 0 }
 
-// Serve answers questions about a memory file that nobody writes to any more, until the
-// connection ends. sent hears how many bytes of it have gone out with each answer. rate
-// bounds the bytes a second of what the guest does not wait for; 0: no bound.
+// Serve answers requests for a memory file until the connection ends. The file must no longer be
+// written to. sent is called with the payload size of each response. rate returns the limit for
+// background transfers in bytes per second, or 0 for none; page faults are never delayed.
 func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(bytes int), rate func() int64) error {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	info, err := memory.Stat()
@@ -62,7 +62,7 @@ func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(byte
 	}
 	defer packer.Close()
 	raw, packed := make([]byte, chunk), make([]byte, 0, chunk)
-	var due time.Time // of the next chunk
+	var due time.Time // when the next chunk may be sent
 	for {
 		kind, body, err := conn.Receive()
 		if errors.Is(err, io.EOF) {
@@ -87,7 +87,7 @@ func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(byte
 			if _, err = memory.ReadAt(answer.Data, wanted.Offset); err != nil {
 				return fmt.Errorf("read the guest's memory: %w", err)
 			}
-			if wanted.Size > around { // else the guest waits for it
+			if wanted.Size > around { // smaller requests are page faults
 				if packed = packer.EncodeAll(answer.Data, packed[:0]); len(packed) < wanted.Size*7/8 {
 					answer = part{Data: packed, Packed: true}
 				}
@@ -103,10 +103,10 @@ func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(byte
 	}
 }
 
-// burst is how much lost time chunks may make up for.
+// maxBurst is how much idle time the rate limiter may make up for.
 const burst = 50 * time.Millisecond
 
-// hold waits until a chunk is due, and says when the next one is.
+// throttle waits until due, and returns when the next chunk is due.
 func hold(ctx context.Context, due time.Time, bytes int, rate int64) time.Time {
 	if rate <= 0 {
 		return time.Time{}
@@ -121,7 +121,7 @@ func hold(ctx context.Context, due time.Time, bytes int, rate int64) time.Time {
 	return due.Add(time.Duration(bytes) * time.Second / time.Duration(rate))
 }
 
-// lookFilled asks the file system; nothing is read.
+// scanChunks builds the chunkMap with SEEK_DATA, without reading the file.
 func lookFilled(memory *os.File, size int64) (f filled, err error) {
 	f.Chunks = make([]byte, (size/chunk+8)/8)
 	for at := int64(0); at < size; {

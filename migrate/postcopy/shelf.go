@@ -13,19 +13,19 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Shelf is where a node keeps the memory of guests that run on the other one already. It
-// is a directory on the file system of their memory; a file there outlives QEMU, which
-// had it mapped, and the agent.
+// Store holds, on the source, the memory files of guests in a post-copy migration. Dir must be on
+// the file system of guest memory, because the files are hard links. They outlive both QEMU and the
+// agent.
 type Shelf struct{ Dir string }
 
 const (
-	// shelfLife is how long memory is kept that nobody asks for. Who runs the guest has
-	// lost his patience long before.
+	// retention is how long memory is kept without requests. The destination has given up long
+	// before.
 	shelfLife = 5 * time.Minute
-	// stirring is how often memory that is asked for is marked as such.
+	// touchInterval is how often the mtime of a file is refreshed while the file is being served.
 	stirring = 10 * time.Second
-	// wantedFor is how long after that mark a guest may still wait for it: a minute, from
-	// when the link is known to be lost.
+	// inUseWindow is how long after the last refresh a guest may still be waiting for the file. A
+	// guest waits for one minute after the link is known to be lost.
 	wantedFor = time.Minute + 2*stirring
 )
 
@@ -35,15 +35,14 @@ func (s Shelf) path(guest, token, stage string) string {
 	return filepath.Join(s.Dir, guest+"."+stage+"-"+token)
 }
 
-// Stages of a guest's memory here.
+// Stages of a memory file. They are part of its name.
 const (
-	leaving = "leaving" // the guest stands still, and may go on here
-	given   = "given"   // it is the other node's, and never runs here again with this memory
+	leaving = "leaving" // the guest is paused and may still resume here
+	given   = "given"   // the destination owns the guest; this memory never runs here again
 )
 
-// Lay puts the memory of a guest that stands still on the shelf. It may be read from
-// there, but nobody may run on it before Give. What it had when it left earlier is of no
-// use any more, and removed.
+// Stage adds the memory of a paused guest to the store. The destination may read it, but must not
+// run the guest before Commit. Memory from the guest's earlier migrations is removed.
 func (s Shelf) Lay(guest, token, memory string) error {
 	if err := s.remove(guest, 0, leaving, given); err != nil {
 		return fmt.Errorf("keep the memory of the guest for the other node: %w", err)
@@ -55,7 +54,7 @@ func (s Shelf) Lay(guest, token, memory string) error {
 	return os.Chtimes(path, time.Time{}, time.Now())
 }
 
-// Give says that the guest is the other node's.
+// Commit records that the destination now owns the guest.
 func (s Shelf) Give(guest, token string) error {
 	if err := os.Rename(s.path(guest, token, leaving), s.path(guest, token, given)); err != nil {
 		return fmt.Errorf("leave the memory of the guest to the other node: %w", err)
@@ -63,7 +62,7 @@ func (s Shelf) Give(guest, token string) error {
 	return nil
 }
 
-// Remove takes a guest's memory off the shelf, at whatever stage it is.
+// Remove deletes a guest's memory from the store, at either stage.
 func (s Shelf) Remove(guest, token string) error {
 	var failed error
 	for _, stage := range []string{leaving, given} {
@@ -74,8 +73,8 @@ func (s Shelf) Remove(guest, token string) error {
 	return failed
 }
 
-// Open gives the memory of a guest; only: if it was given away. It is ErrGone if there is
-// none, or not at that stage.
+// Open opens a guest's memory. It returns ErrGone if there is none, or if committedOnly is set and
+// the memory is not committed.
 func (s Shelf) Open(guest, token string, only bool) (*os.File, error) {
 	return s.openWith(os.Open, guest, token, only)
 }
@@ -84,7 +83,7 @@ func (s Shelf) openWith(open func(string) (*os.File, error), guest, token string
 	if !tokenForm.MatchString(token) || filepath.Base(guest) != guest {
 		return nil, fmt.Errorf("the memory of guest %q, %q: %w", guest, token, ErrGone)
 	}
-	stages := []string{leaving, given} // in their order: Give may come between two looks
+	stages := []string{leaving, given} // this order tolerates a concurrent Commit
 	if only {
 		stages = stages[1:]
 	}
@@ -97,7 +96,7 @@ func (s Shelf) openWith(open func(string) (*os.File, error), guest, token string
 	return nil, ErrGone
 }
 
-// Serve is Serve for memory of the shelf, which is kept as long as it goes on.
+// Serve calls the package's Serve, and keeps the file from being pruned meanwhile.
 func (s Shelf) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(bytes int), rate func() int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
@@ -115,17 +114,18 @@ func (s Shelf) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent
 	return Serve(ctx, conn, memory, sent, rate)
 }
 
-// Has says whether there is memory of a guest that was given away.
+// HasCommitted reports whether the store has committed memory of a guest.
 func (s Shelf) Has(guest string) bool {
-	files, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+given+"-*")) // the pattern is good
+	files, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+given+"-*")) // the pattern is valid
 	return len(files) > 0
 }
 
-// Wanted says whether somebody is taking memory from here, is about to, or waits for it.
+// InUse reports whether a destination is fetching memory from the store, is about to, or may be
+// waiting for it.
 func (s Shelf) Wanted() bool { return s.wanted(leaving) || s.wanted(given) }
 
 func (s Shelf) wanted(stage string) bool {
-	files, _ := filepath.Glob(filepath.Join(s.Dir, "*."+stage+"-*")) // the pattern is good
+	files, _ := filepath.Glob(filepath.Join(s.Dir, "*."+stage+"-*")) // the pattern is valid
 	for _, path := range files {
 		if info, err := os.Stat(path); err == nil && time.Since(info.ModTime()) < wantedFor {
 			return true
@@ -134,16 +134,16 @@ func (s Shelf) wanted(stage string) bool {
 	return false
 }
 
-// Tidy removes what an earlier agent was about to give away, and did not.
+// RemoveUncommitted removes memory that an earlier agent staged but never committed.
 func (s Shelf) Tidy() error { return s.remove("*", 0, leaving) }
 
-// Prune removes memory that nobody has asked for in a long time.
+// Prune removes memory that has not been requested within the retention period.
 func (s Shelf) Prune() error { return s.remove("*", shelfLife, leaving, given) }
 
 func (s Shelf) remove(guest string, age time.Duration, stages ...string) (failed error) {
 	var files []string
 	for _, stage := range stages {
-		found, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+stage+"-*")) // the pattern is good
+		found, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+stage+"-*")) // the pattern is valid
 		files = append(files, found...)
 	}
 	for _, path := range files {

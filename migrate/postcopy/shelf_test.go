@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// TestShelf: memory is there for whom it was given to, and nobody runs on what was not.
+// TestStore checks the life cycle of a memory file, and that uncommitted memory cannot be opened as
+// committed.
 func TestShelf(t *testing.T) {
 	dir := t.TempDir()
 	memory := filepath.Join(dir, "a.ram")
@@ -68,7 +69,7 @@ func TestShelf(t *testing.T) {
 	}
 }
 
-// TestOpenWhileGiven: memory that is given away between two looks for it is not gone.
+// TestOpenDuringCommit checks that Open finds memory that is committed between its two lookups.
 func TestOpenWhileGiven(t *testing.T) {
 	const guest, token = "a", "0123456789abcdef"
 	s := Shelf{t.TempDir()}
@@ -77,7 +78,7 @@ func TestOpenWhileGiven(t *testing.T) {
 	}
 	file, err := s.openWith(func(path string) (*os.File, error) {
 		file, err := os.Open(path)
-		_ = s.Give(guest, token) // works once
+		_ = s.Give(guest, token) // only the first call succeeds
 		return file, err
 	}, guest, token, false)
 	if err != nil {

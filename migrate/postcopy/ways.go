@@ -11,8 +11,7 @@ import (
 
 var zeroes [page]byte
 
-// serveWanted brings what the guest wants, one page after the other, with what is around
-// it.
+// serveFaults fetches faulted pages one at a time, each with its surrounding faultWindow.
 func (p *Pull) serveWanted(ctx context.Context, conn *wire.Conn) error {
 	reader, err := newReader(conn)
 	if err != nil {
@@ -27,7 +26,7 @@ func (p *Pull) serveWanted(ctx context.Context, conn *wire.Conn) error {
 			return nil
 		}
 		if err := p.bring(reader, offset); err != nil {
-			p.wanted <- offset // there is room: each thread of the guest wants one page at a time
+			p.wanted <- offset // cannot block: each guest thread has at most one pending fault
 			return err
 		}
 	}
@@ -50,7 +49,7 @@ func (p *Pull) bring(reader *reader, offset int64) error {
 	return p.putFilled(from, data)
 }
 
-// putFilled gives the guest those pages that are not zero, and keeps which are.
+// putNonZero installs the non-zero pages of data and records the others as zero.
 func (p *Pull) putFilled(offset int64, data []byte) error {
 	for first := 0; first < len(data); {
 		zero := [page]byte(data[first:first+page]) == zeroes
@@ -83,14 +82,14 @@ func (p *Pull) isZero(offset int64) bool {
 	return p.zero[n/64]&(1<<(n%64)) != 0
 }
 
-// behind brings all that the guest has not asked for.
+// fetchBackground fetches all the memory that the guest has not faulted in.
 func (p *Pull) behind(ctx context.Context) error {
 	select {
 	case <-p.begin:
 	case <-ctx.Done():
 		return nil
 	}
-	known, left := false, []int64(nil) // chunks, in their order
+	known, left := false, []int64(nil) // remaining chunks, in order
 	err := p.keep(ctx, func(ctx context.Context, conn *wire.Conn) error {
 		reader, err := newReader(conn)
 		if err != nil {
@@ -111,7 +110,7 @@ func (p *Pull) behind(ctx context.Context) error {
 	return p.config.Taker.End()
 }
 
-// chunks lists those that may hold something.
+// listChunks returns the chunks that may contain data and records the others as zero.
 func (p *Pull) chunks(reader *reader) (list []int64, err error) {
 	filled, err := reader.filled()
 	if err != nil {
@@ -131,7 +130,8 @@ func (p *Pull) chunks(reader *reader) (list []int64, err error) {
 	return list, nil
 }
 
-// bringAll asks for some chunks ahead of those that come.
+// fetchChunks fetches the chunks in left, with up to pipelineDepth requests in flight. It removes
+// each chunk from left on arrival.
 func (p *Pull) bringAll(reader *reader, left *[]int64) error {
 	asked := 0
 	for len(*left) > 0 {
@@ -162,7 +162,7 @@ func (p *Pull) chunk(n int64) (from int64, size int) {
 	return n * chunk, int(min(chunk, p.config.Size-n*chunk))
 }
 
-// reader asks for memory over one connection.
+// reader requests memory over one connection.
 type reader struct {
 	conn     *wire.Conn
 	unpacker *zstd.Decoder
@@ -185,7 +185,7 @@ func (r *reader) ask(offset int64, size int) ([]byte, error) {
 	return r.receive(size)
 }
 
-// receive gives the next answer, which is valid until the one after it.
+// receive returns the data of the next response, which is valid until the next call.
 func (r *reader) receive(size int) ([]byte, error) {
 	var answer part
 	if err := r.answer(kindPart, &answer); err != nil {
@@ -223,7 +223,7 @@ func (r *reader) answer(wanted wire.Kind, into any) error {
 	return wire.Decode(body, into)
 }
 
-// Read gives a part of the memory that someone serves.
+// Read fetches a range of memory from a connection that Serve answers.
 func Read(conn *wire.Conn, offset int64, size int) ([]byte, error) {
 	reader, err := newReader(conn)
 	if err != nil {

@@ -8,13 +8,13 @@ import (
 	"vmctl/vm"
 )
 
-// Addresses refuses a card with the MAC address of another guest's on the same bridge:
-// neither of the two would be reached reliably. Where the networks have other names they
-// may still be one, so that is warned of. before is the spec that is replaced, or nil:
-// what stands in there already is not told of again.
+// CheckMACs rejects a NIC whose MAC address another guest uses on the same bridge, because neither
+// guest would be reliably reachable. Networks with different names may still be connected, so a
+// duplicate there gives a warning. before is the spec being replaced, or nil; NICs that it already
+// has are not reported again.
 func (p Pair) Addresses(word string, spec vm.Spec, before *vm.Spec, force bool) (a Admitted, err error) {
 	for i, card := range spec.NICs {
-		if card.Type == vm.NICUser || before != nil && has(*before, card) { // a user network is the guest's own
+		if card.Type == vm.NICUser || before != nil && has(*before, card) { // user-mode networks are private to the guest
 			continue
 		}
 		for _, g := range p.Guests {
@@ -41,7 +41,7 @@ func (p Pair) Addresses(word string, spec vm.Spec, before *vm.Spec, force bool) 
 	return a, nil
 }
 
-// has says whether a guest has a card with that address on that network.
+// hasNIC reports whether spec has a NIC with the same MAC address on the same network.
 func has(spec vm.Spec, card vm.NIC) bool {
 	for _, c := range spec.NICs {
 		if strings.EqualFold(c.MAC, card.MAC) && c.Type == card.Type && c.Bridge == card.Bridge && c.Tap == card.Tap {

@@ -7,7 +7,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestAddresses: a MAC address is told of once for all guests of the pair, wherever they are.
+// TestCheckMACs checks that a duplicate MAC address is detected among the guests of both nodes, and
+// is not reported again for an existing NIC.
 func TestAddresses(t *testing.T) {
 	const mac = "52:54:00:aa:bb:cc"
 	bridge := func(name, mac string) vm.NIC { return vm.NIC{Type: vm.NICBridge, Bridge: name, MAC: mac} }

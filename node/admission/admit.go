@@ -9,10 +9,10 @@ import (
 	"vmctl/vm"
 )
 
-// Admitted is what there is to say of something that was let pass.
+// Result holds the warnings of an admission check that passed.
 type Admitted struct {
 	Warnings []string
-	Forced   []string // those of the warnings that would have been refusals
+	Forced   []string // the warnings that would be errors without force
 }
 
 func (a *Admitted) warn(text string) { a.Warnings = append(a.Warnings, text) }
@@ -22,12 +22,12 @@ func (a *Admitted) force(text string) {
 	a.Forced = append(a.Forced, text)
 }
 
-// MaxGuests is how many guests a pair may define. A witness stores 1,024 lease records of a
-// cluster, and the rest is left for guests that are being created or removed.
+// MaxGuests is how many guests a cluster may define. A witness stores 1,024 lease records per
+// cluster; the remainder is for guests that are being created or removed.
 const MaxGuests = 1016
 
-// Define refuses a new guest that could never run on this host, or that is one too many. Other
-// guests do not matter before it starts: a stopped guest takes no memory.
+// CheckDefine rejects a new guest that could never run on this host or that exceeds MaxGuests. The
+// memory of other guests is ignored, because a stopped guest uses none.
 func (p Pair) Define(word string, spec vm.Spec, ramDir string) error {
 	if len(p.Guests) >= MaxGuests {
 		return api.Errorf(api.Conflict, "%s %s: %d guests are defined, which is the limit", word, spec.Name, len(p.Guests)).
@@ -45,8 +45,8 @@ func (p Pair) Define(word string, spec vm.Spec, ramDir string) error {
 	return nil
 }
 
-// Here refuses to run a guest that does not fit on this host beside its running guests and
-// the replicas of the peer's. force admits the guest with a warning.
+// CheckLocalMemory rejects a guest that does not fit on this host alongside its running guests and
+// the replicas of the peer's guests. With force, the guest is admitted with a warning.
 func (p Pair) Here(word string, spec vm.Spec, force bool) (a Admitted, err error) {
 	short := lacks(p.NeededAlone(p.Self, spec), p.Host(p.Self).Has)
 	if short == "" {
@@ -61,8 +61,9 @@ func (p Pair) Here(word string, spec vm.Spec, force bool) (a Admitted, err error
 	return a, nil
 }
 
-// Alone refuses what would make the pair unable to go on with one node. word is what is
-// done to the guest; force lets it pass. One warning tells of both hosts.
+// CheckFailoverCapacity rejects a guest with which one node could no longer run all protected
+// guests alone. verb names the operation for error messages. With force, the guest is admitted with
+// a single warning that covers both hosts.
 func (p Pair) Alone(word string, spec vm.Spec, force bool) (a Admitted, err error) {
 	without := spec
 	without.Name = ""
@@ -87,8 +88,9 @@ func (p Pair) Alone(word string, spec vm.Spec, force bool) (a Admitted, err erro
 	return a, nil
 }
 
-// Slow warns of a new guest with which a node that is left alone has fewer CPUs than its
-// guests. They work all the same, so nobody is told again and again.
+// CPUWarnings warns if a new guest would overcommit the CPUs of a node that is left alone.
+// Overcommitted guests still work, so the warning is not repeated for a node that was already
+// overcommitted.
 func (p Pair) Slow(spec vm.Spec) (warnings []string) {
 	without := spec
 	without.Name = ""
@@ -113,16 +115,16 @@ func (p Pair) Slow(spec vm.Spec) (warnings []string) {
 	return warnings
 }
 
-// SharedText says that a node has fewer CPUs than its guests would have.
+// SharedText describes a node that has fewer CPUs than its guests.
 func SharedText(node string, need, has int) string {
 	return fmt.Sprintf("guests with %d CPUs must share the %d CPUs of %s", need, has, node)
 }
 
 func overhead(s vm.Spec) vm.Size { return vm.Size(checkpoint.Overhead(int64(s.MemoryFile()))) }
 
-// Copies says, beforehand, that this host, which has so much memory to give, could be
-// too small for its guests, what it keeps of the peer's, and the hashes and buffers for
-// checkpoints; empty: it could not.
+// CheckpointMemoryWarning warns if this host's memory, less reserve, may be too small for its
+// guests, its replicas and the hashes and buffers of checkpoints once spec is added. It returns ""
+// if the memory suffices.
 func (p Pair) Copies(with vm.Spec, memory, reserve vm.Size) string {
 	if !with.Protection.Resumes() {
 		return ""

@@ -8,20 +8,20 @@ import (
 	"vmctl/vm"
 )
 
-// Room is what a node has free for guests' disks.
+// FreeSpace is a node's free space for guest disks.
 type Room struct {
 	Node string
 	Free int64 // bytes
 }
 
-// Need is what the disks of a new guest take on a node.
+// DiskDemand pairs a node's free space with the space that a new guest's disks need there.
 type Need struct {
 	Room
 	Takes vm.Room
 }
 
-// Disks refuses a new guest whose disks take more than a host has free when they are
-// made. They may grow beyond that, as images do; it is warned of, once for both hosts.
+// CheckNewDisks rejects a new guest whose initial disk allocation exceeds a host's free space.
+// Sparse images that may later outgrow the free space give a single warning that covers both hosts.
 func Disks(guest string, needs []Need, force bool) (a Admitted, err error) {
 	var tight []string
 	full := int64(0)
@@ -44,7 +44,7 @@ func Disks(guest string, needs []Need, force bool) (a Admitted, err error) {
 	return a, nil
 }
 
-// rough is a number of bytes for people: in whole GiB where there are many.
+// roundSize rounds a byte count down for display: to GiB from 10 GiB upwards, otherwise to MiB.
 func rough(bytes int64) vm.Size {
 	if size := vm.Size(bytes); size < 10*vm.GiB {
 		return whole(size)
@@ -52,9 +52,9 @@ func rough(bytes int64) vm.Size {
 	return vm.Size(bytes) / vm.GiB * vm.GiB
 }
 
-// Growth refuses a disk that is to take more than one of the hosts has free. An image
-// takes its space as it is written, so force is the user's word that it will not be,
-// or that there will be room.
+// CheckGrowth rejects enlarging a disk by more than a host has free. Images allocate space as they
+// are written, so with force the user asserts that the space will not be used or will be available
+// by then.
 func Growth(guest, disk string, more int64, rooms []Room, force bool) (a Admitted, err error) {
 	for _, r := range rooms {
 		if more <= r.Free {
@@ -70,8 +70,8 @@ func Growth(guest, disk string, more int64, rooms []Room, force bool) (a Admitte
 	return a, nil
 }
 
-// Move refuses a disk that takes more than is free where it is to go. It may grow beyond
-// that, as images do; it is warned of.
+// CheckRelocation rejects moving a disk whose allocated size exceeds the free space in dir. It
+// warns if the disk may later outgrow that space.
 func Move(guest, disk, dir string, takes, full, free int64, force bool) (a Admitted, err error) {
 	switch {
 	case takes > free:

@@ -7,7 +7,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestDisks: what has to be there at once must fit, what may grow need not.
+// TestCheckNewDisks checks that the initial allocation must fit, while possible growth only gives a
+// warning.
 func TestDisks(t *testing.T) {
 	need := func(node string, free vm.Size, now, full vm.Size) Need {
 		return Need{Room{node, int64(free)}, vm.Room{Now: int64(now), Full: int64(full)}}

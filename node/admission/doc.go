@@ -1,6 +1,6 @@
-// Package admission says what fits on which host: one node alone has to hold its own
-// guests and the protected ones of the other.
+// Package admission decides whether guests fit on the hosts. Either node must be able to run its
+// own guests plus the peer's protected guests (N+1 capacity).
 //
-// It decides from what it is given, and does nothing. Recovery never asks it: a guest
-// that does not fit fails to start and is tried again.
+// The checks are pure functions of their input. Failover never consults them: a guest that does not
+// fit fails to start and is retried.
 package admission

@@ -7,28 +7,28 @@ import (
 	"vmctl/vm"
 )
 
-// Guest is one of the pair's.
+// Guest is a guest on either node.
 type Guest struct {
 	Spec   vm.Spec
 	Owner  string
-	Wanted bool // it runs, or is to run
+	Wanted bool // running or meant to run
 }
 
-// Host is what a node has for guests.
+// Host is a node's capacity for guests.
 type Host struct {
 	Name  string
-	Has   vm.Use // what is 0 is not known
-	Known bool   // it has said so
+	Has   vm.Use // zero fields are unknown
+	Known bool   // the node has reported its capacity
 }
 
-// Pair is all that there is, as one of the nodes knows it.
+// Pair describes both hosts and all guests as seen from one node.
 type Pair struct {
 	Self   string
-	Hosts  []Host // one: this node is alone
+	Hosts  []Host // a single entry if this node has no peer
 	Guests []Guest
 }
 
-// Host is the node of that name.
+// Host returns the named host. An unknown name yields a host of unknown capacity.
 func (p Pair) Host(name string) Host {
 	for _, h := range p.Hosts {
 		if h.Name == name {
@@ -38,9 +38,9 @@ func (p Pair) Host(name string) Host {
 	return Host{Name: name}
 }
 
-// NeededAlone is what a node would have to hold without the other: its own guests
-// that are to run, and the other's that it protects. with, if it has a name, stands
-// for the guest of that UUID, or is one more of this node.
+// NeededAlone returns the resources that a node needs without its peer: those of its own wanted
+// guests and of the peer's wanted, protected guests. If extra has a name, it replaces the guest
+// with the same UUID, or is added, as a guest of p.Self.
 func (p Pair) NeededAlone(node string, with vm.Spec) (need vm.Use) {
 	add := func(spec vm.Spec, owner string) {
 		if owner == node || spec.Protection.Level != vm.ProtectNone {
@@ -61,8 +61,8 @@ func (p Pair) NeededAlone(node string, with vm.Spec) (need vm.Use) {
 	return need
 }
 
-// Fit says whether a node could carry everything alone; nil if what it has is not
-// known.
+// FitsAlone returns what a node needs without its peer and whether its capacity suffices. fits is
+// nil if the capacity is unknown.
 func (p Pair) Fit(node string) (need vm.Use, fits *bool) {
 	need = p.NeededAlone(node, vm.Spec{})
 	if host := p.Host(node); host.Known {
@@ -72,9 +72,9 @@ func (p Pair) Fit(node string) (need vm.Use, fits *bool) {
 	return need, fits
 }
 
-// TooTight says which node could not hold everything alone; empty: neither. It is not
-// known while a node that might be the one has not said what it has, as after a start
-// of this agent.
+// CapacityProblem describes the nodes that could not run all protected guests alone, or returns "".
+// known is false if no problem was found but a node has not reported its capacity yet, as after an
+// agent restart.
 func (p Pair) TooTight() (text string, known bool) {
 	if len(p.Hosts) < 2 {
 		return "", true
@@ -94,13 +94,13 @@ func (p Pair) TooTight() (text string, known bool) {
 	return strings.Join(tight, "; ") + ": some of these guests would not start", true
 }
 
-// TightText says what a node has to hold alone, and has.
+// ShortageText describes what a node would have to run alone, compared with its capacity.
 func TightText(node string, need, has vm.Use) string {
 	return fmt.Sprintf("if the other node fails, %s must run %s", node, lacks(need, has))
 }
 
-// lacks says what a node would not have enough of; empty: it has. What it has is known
-// as far as it is not 0.
+// shortage describes the resource of which a node has too little, or returns "". A zero capacity is
+// unknown and is not checked.
 func lacks(need, has vm.Use) string {
 	switch {
 	case has.Memory > 0 && need.Memory > has.Memory:
@@ -111,5 +111,5 @@ func lacks(need, has vm.Use) string {
 	return ""
 }
 
-// whole is a size in whole MiB, for people.
+// roundToMiB rounds a size down to whole MiB for display.
 func whole(size vm.Size) vm.Size { return size / vm.MiB * vm.MiB }

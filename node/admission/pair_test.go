@@ -8,12 +8,12 @@ import (
 	"vmctl/vm"
 )
 
-// TestTooTight: a node that has not said what it has ends no alarm, and raises none.
+// TestCapacityProblem checks that a node of unknown capacity neither raises nor clears the alarm.
 func TestTooTight(t *testing.T) {
 	for name, c := range map[string]struct {
 		alone      bool
 		mine, told vm.Size
-		files      vm.Size // of the peer's tmpfs
+		files      vm.Size // size of the peer's tmpfs
 		says       string
 		known      bool
 	}{
@@ -41,7 +41,8 @@ func TestTooTight(t *testing.T) {
 	}
 }
 
-// TestOneWarningOfBothHosts: what is said of a guest is said once, whatever is done to it.
+// TestOneWarningForBothHosts checks that a shortage on both hosts gives a single warning, which is
+// the same for create and start.
 func TestOneWarningOfBothHosts(t *testing.T) {
 	host := func(name string) Host { return Host{Name: name, Has: vm.Use{Memory: vm.GiB, CPUs: 2}, Known: true} }
 	p := Pair{Self: "a", Hosts: []Host{host("a"), host("b")}}
@@ -58,7 +59,7 @@ func TestOneWarningOfBothHosts(t *testing.T) {
 	}
 }
 
-// TestSlow: a new guest's CPUs are compared with what a node has that is left alone.
+// TestCPUWarnings checks that a new guest's CPUs are compared with those of each node on its own.
 func TestSlow(t *testing.T) {
 	host := func(name string) Host { return Host{Name: name, Has: vm.Use{Memory: vm.GiB, CPUs: 2}, Known: true} }
 	other := vm.Spec{Name: "db", UUID: "o", CPUs: 2, Protection: vm.Protection{Level: vm.ProtectResume}}

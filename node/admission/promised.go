@@ -2,20 +2,20 @@ package admission
 
 import "time"
 
-// Promise is room on a node's disks that somebody has been promised: a guest that is on its
-// way there, or a disk that is being made. Memory needs none: a guest on its way is one of
-// the other node's that is protected, and counts.
+// Reservation is disk space on a node that is set aside for an incoming migration or a disk being
+// created. Memory needs no reservation: a migrating guest is a protected guest of the peer, so it
+// is already counted.
 type Promise struct {
 	Bytes  int64
-	Taken  int64         // of them, already
-	Silent time.Duration // of who was given the promise; 0: it is this node
+	Taken  int64         // bytes already written
+	Silent time.Duration // how long the holder has been unreachable; 0 for this node
 }
 
-// promiseBound is how long a promise outlives the last word of who was given it. It has
-// given the guest's move up long before, and says so when it is back.
+// reservationTimeout is how long a reservation outlives the last contact with its holder. The
+// holder has aborted its migration long before, and reports that when it returns.
 const promiseBound = 10 * time.Minute
 
-// Promised is how much of what is free is somebody else's.
+// ReservedBytes returns how much of the free space the unexpired reservations still claim.
 func Promised(list []Promise) (bytes int64) {
 	for _, p := range list {
 		if p.Silent < promiseBound {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TestPromised: what is taken is not free any more, and a promise does not outlive for long
-// who was given it.
+// TestReservedBytes checks that bytes already written are not counted twice, and that a reservation
+// expires when its holder stays unreachable.
 func TestPromised(t *testing.T) {
 	for name, c := range map[string]struct {
 		list []Promise

@@ -1,38 +1,41 @@
 package records
 
-// Purposes of the connections on which a guest moves ahead of its memory.
+// Purposes of the connections of a post-copy migration.
 const (
-	PurposeArrive = "arrive" // from its owner: a QEMU is to wait for it, then gets its devices
-	PurposePages  = "pages"  // from where it runs, to where its memory is
+	PurposeArrive = "arrive" // source to destination: start a QEMU, then load the device state
+	PurposePages  = "pages"  // destination to source: fetch memory
 )
 
-// ArriveRequest asks for a QEMU that waits for the guest.
+// PostCopyRequest asks the destination to start a QEMU that waits for the guest.
 type ArriveRequest struct {
 	Epoch uint64 `msgpack:"epoch"`
-	Token string `msgpack:"token"` // of its memory
+	Token string `msgpack:"token"` // identifies the guest's memory on the source
 }
 
-// ArriveState is a guest that stands still. It is answered when QEMU has loaded that.
+// PostCopyState carries the device state of the paused guest. The destination replies once QEMU has
+// loaded it.
 type ArriveState struct {
 	Devices []byte `msgpack:"devices"`
-	Ran     bool   `msgpack:"ran"` // it is to go on
+	Ran     bool   `msgpack:"ran"` // the guest was running and is to be resumed
 }
 
-// ArriveNot says that the guest goes on where it is.
+// PostCopyAbort tells the destination that the guest stays on the source.
 type ArriveNot struct{}
 
-// PagesRequest asks for the memory of a guest; a refusal says that it is not there.
+// PagesRequest asks the source for a guest's memory. A refusal means that the source does not have
+// it.
 type PagesRequest struct {
 	Token string `msgpack:"token"`
-	// Given: only if the guest was given away for good.
+	// Given restricts the request to memory whose switchover is committed.
 	Given bool `msgpack:"given"`
-	// Arrived: all of it has come, and nothing follows.
+	// Arrived reports that all memory has been received. No page requests follow.
 	Arrived bool `msgpack:"arrived,omitempty"`
 }
 
-// Arriving is the memory of a guest that runs here already, or is about to.
+// IncomingMemory identifies the memory that a guest still has to fetch in a post-copy migration to
+// this node.
 type Arriving struct {
-	Epoch uint64 `msgpack:"epoch"` // of the owner who gives it away
+	Epoch uint64 `msgpack:"epoch"` // the source's epoch
 	Token string `msgpack:"token"`
-	From  string `msgpack:"from"` // the node that has the rest
+	From  string `msgpack:"from"` // the source node
 }

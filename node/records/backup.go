@@ -6,12 +6,11 @@ import (
 	"vmctl/store"
 )
 
-// Backup is something that both nodes have on record of backups. The word of who changed it
-// last stands.
+// Backup is an entry of the backup catalog, which both nodes store. The last write wins.
 type Backup struct {
 	Changed time.Time `msgpack:"changed"`
-	Removed bool      `msgpack:"removed,omitempty"` // kept, for the other node may be away
-	// One of these says what it is.
+	Removed bool      `msgpack:"removed,omitempty"` // tombstone, because the peer may be unreachable
+	// At most one of these fields is set.
 	Place *BackupPlace `msgpack:"place,omitempty"`
 	Guest *BackupGuest `msgpack:"guest,omitempty"`
 	Plan  *BackupPlan  `msgpack:"plan,omitempty"`
@@ -20,8 +19,9 @@ type Backup struct {
 	Damage *BackupDamage `msgpack:"damage,omitempty"`
 }
 
-// NewerThan says which of two versions stands. An older agent stores a place without its session
-// token, CA and other keys, so after an upgrade the complete copy of the same version replaces that one.
+// NewerThan reports whether b supersedes o. An older agent stores a target without its session
+// token, CA and other keys, so after an upgrade the complete copy replaces a stripped copy of the
+// same version.
 func (b Backup) NewerThan(o Backup) bool {
 	if b.Changed.Equal(o.Changed) && b.Place != nil && o.Place != nil {
 		return b.Place.SessionToken+b.Place.CA+b.Place.OtherKeys != "" && o.Place.SessionToken+o.Place.CA+o.Place.OtherKeys == ""
@@ -29,14 +29,15 @@ func (b Backup) NewerThan(o Backup) bool {
 	return b.Changed.After(o.Changed)
 }
 
-// BackupPlace is where backups are kept.
+// BackupTarget is a repository that stores backups.
 type BackupPlace struct {
 	Name string `msgpack:"name"`
 	URL  string `msgpack:"url"`
-	Key  string `msgpack:"key,omitempty"` // that seals it
-	// OtherKeys open other disks that take turns at the same path. NUL bytes separate them.
+	Key  string `msgpack:"key,omitempty"` // encrypts the repository
+	// OtherKeys are the keys of other disks that are rotated through the same path, separated by
+	// NUL bytes.
 	OtherKeys string `msgpack:"other_keys,omitempty"`
-	// Of a bucket.
+	// Credentials and settings of an S3 bucket.
 	AccessKey string `msgpack:"access_key,omitempty"`
 	SecretKey string `msgpack:"secret_key,omitempty"`
 	Region    string `msgpack:"region,omitempty"`
@@ -44,45 +45,47 @@ type BackupPlace struct {
 	SessionToken string `msgpack:"session_token,omitempty"`
 	CA           string `msgpack:"ca,omitempty"` // certificates in PEM
 
-	Limit int64 `msgpack:"limit,omitempty"` // bytes that backups may take there; 0: no bound
+	Limit int64 `msgpack:"limit,omitempty"` // maximum size of all backups in bytes; 0 for no limit
 }
 
-// BackupGuest is how far the backups of a guest in one place are.
+// BackupStatus is the state of one guest's backups on one target, which Place names.
 type BackupGuest struct {
 	VM    string `msgpack:"vm"`
 	Place string `msgpack:"place"`
-	// Last is the newest backup that is there; zero: none.
+	// Last is the time of the newest backup on the target, or zero if there is none.
 	Last   time.Time `msgpack:"last,omitempty"`
 	LastID string    `msgpack:"last_id,omitempty"`
-	// Waiting is the snapshot that is still to be copied there; empty: none.
+	// Waiting is the snapshot that has yet to be copied to the target, if any.
 	Waiting string    `msgpack:"waiting,omitempty"`
 	Since   time.Time `msgpack:"since,omitempty"`
-	Failure string    `msgpack:"failure,omitempty"` // why it is not there yet
-	Full    bool      `msgpack:"full,omitempty"`    // that is because the place is full
-	// Begun is when the last run by a plan was.
+	Failure string    `msgpack:"failure,omitempty"` // why the copy has not succeeded yet
+	Full    bool      `msgpack:"full,omitempty"`    // the failure is due to a full target
+	// Begun is the start of the last scheduled run.
 	Begun time.Time `msgpack:"begun,omitempty"`
-	// Tried is the last backup that was started to see whether it works. It has a row of its own:
-	// the guest's owner writes this one, and either node may try a backup.
+	// Tried is the last restore test. It is stored in a separate record, because only the guest's
+	// owner writes this one and either node may run a test.
 	Tried *BackupTrial `msgpack:"-"`
 }
 
-// BackupDamage has the backups that the last check of a place has found damaged.
+// BackupDamage lists the damaged backups found by the last check of a target.
 type BackupDamage struct {
 	Place string   `msgpack:"place"`
 	IDs   []string `msgpack:"ids"`
 }
 
-// BackupDamageKey is that of a place.
+// BackupDamageKey returns the key of a target's BackupDamage.
 func BackupDamageKey(place string) string { return "damage/" + place }
 
-// BackupMarks begins the keys of rows that have no content. A peer of an older version drops the fields
-// that it does not know, but passes such rows on intact.
+// BackupMarkPrefix starts the keys of records that have no content. An older peer drops fields that
+// it does not know, but passes such records on intact.
 const BackupMarks = "mark/"
 
-// BackupOriginKey marks the ID under which a node of this cluster wrote backups while it was in none.
+// BackupOriginKey returns the key that marks an ID under which a node of this cluster wrote backups
+// while it was standalone.
 func BackupOriginKey(id string) string { return BackupMarks + "origin/" + id }
 
-// BackupRestoredKey marks a guest that a restore has created, from another cluster's backup or from its own.
+// BackupRestoredKey returns the key that marks a guest as created by a restore. foreign means that
+// the backup came from another cluster.
 func BackupRestoredKey(vm string, foreign bool) string {
 	if foreign {
 		return BackupMarks + "foreign/" + vm
@@ -90,11 +93,12 @@ func BackupRestoredKey(vm string, foreign bool) string {
 	return BackupMarks + "restored/" + vm
 }
 
-// Backups are by what they are and its name: see the keys below.
+// Backups is the backup catalog. Its keys combine the kind of entry and its name; see the Key
+// functions.
 var Backups = store.NewTable[Backup]("backups")
 
-// BackupPlaceKey is that of a place, BackupGuestKey that of a guest's backups in one.
+// BackupTargetKey returns the key of a BackupTarget.
 func BackupPlaceKey(name string) string { return "place/" + name }
 
-// BackupGuestKey is the key of a guest's backups in a place.
+// BackupStatusKey returns the key of a guest's BackupStatus on a target.
 func BackupGuestKey(vm, place string) string { return "guest/" + vm + "/" + place }

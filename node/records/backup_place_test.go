@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// TestUpgradedPeerLearnsTheToken: the copy that an older agent has stored lacks the new fields.
+// TestUpgradedPeerLearnsTheToken checks that a complete backup target supersedes the copy that an
+// older agent stored without the new fields.
 func TestUpgradedPeerLearnsTheToken(t *testing.T) {
 	now := time.Unix(1, 0)
 	whole := Backup{Changed: now, Place: &BackupPlace{Name: "cloud", SessionToken: "t"}}

@@ -6,31 +6,31 @@ import (
 	"vmctl/snapshot/schedule"
 )
 
-// BackupPlan says when guests are backed up to a place by themselves, and which of their
-// backups stay there.
+// BackupPlan is the schedule and retention policy for backups to the target that Place names.
 type BackupPlan struct {
 	Place    string          `msgpack:"place"`
-	VM       string          `msgpack:"vm,omitempty"` // empty: all guests that have no plan of their own there
-	Schedule string          `msgpack:"schedule"`     // empty: only by hand
+	VM       string          `msgpack:"vm,omitempty"` // empty for all guests without their own plan on the target
+	Schedule string          `msgpack:"schedule"`     // empty for manual backups only
 	Keep     schedule.Policy `msgpack:"keep"`
 	NoMemory bool            `msgpack:"no_memory,omitempty"`
 	Quiesce  bool            `msgpack:"quiesce,omitempty"`
-	Since    time.Time       `msgpack:"since"` // runs before are not missed ones
+	Since    time.Time       `msgpack:"since"` // runs due before this time do not count as missed
 }
 
-// BackupTrial is the last try to start a backup.
+// RestoreTest is the result of the last attempt to start a guest from a backup.
 type BackupTrial struct {
 	VM     string        `msgpack:"vm"`
 	Place  string        `msgpack:"place"`
 	ID     string        `msgpack:"id"`   // of the backup
-	Made   time.Time     `msgpack:"made"` // when the guest was as it has it
+	Made   time.Time     `msgpack:"made"` // the point in time that the backup captures
 	Time   time.Time     `msgpack:"time"`
-	Took   time.Duration `msgpack:"took"` // from the start to the first word
+	Took   time.Duration `msgpack:"took"` // from the start until the guest's first sign of life
 	Failed string        `msgpack:"failed,omitempty"`
 }
 
-// BackupPlanKey is that of a guest's plan in a place, or of all guests' with an empty vm.
+// BackupPlanKey returns the key of a guest's plan on a target, or of the target's default plan if
+// vm is empty.
 func BackupPlanKey(place, vm string) string { return "plan/" + place + "/" + vm }
 
-// BackupTrialKey is that of the last trial of a guest's backups in a place.
+// RestoreTestKey returns the key of a guest's last RestoreTest on a target.
 func BackupTrialKey(vm, place string) string { return "trial/" + vm + "/" + place }

@@ -1,4 +1,6 @@
-// Package records is what a node has on record of guests, and what it tells its
-// peer of them: rows of the store and parts of messages, with their names on disk
-// and on the link, which do not change.
+// Package records defines the records that a node stores about guests and the messages that it
+// exchanges with its peer.
+//
+// The encoded field names are part of the database format and of the wire protocol, and must not
+// change.
 package records

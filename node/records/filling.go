@@ -6,17 +6,17 @@ import (
 	"vmctl/vm"
 )
 
-// Filling is a backup that a guest reads what its disks lack from. It stands until they lack
-// nothing. Both nodes know it: such a backup is not removed.
+// InstantRestore identifies the backup from which a guest streams its missing disk blocks. It
+// exists until the disks are complete. Both nodes store it, so that neither deletes that backup.
 type Filling struct {
 	Place  string     `msgpack:"place" json:"place"`
-	Backup string     `msgpack:"backup" json:"backup"` // its ID
-	Key    string     `msgpack:"key" json:"key"`       // in that place
-	Time   time.Time  `msgpack:"time" json:"time"`     // of the guest in it
+	Backup string     `msgpack:"backup" json:"backup"` // the backup's ID
+	Key    string     `msgpack:"key" json:"key"`       // the backup's key on the target that Place names
+	Time   time.Time  `msgpack:"time" json:"time"`     // the point in time that the backup captures
 	Disks  []DiskSize `msgpack:"disks" json:"disks"`
-	// Protection and OnCrash are what the guest gets at the end.
+	// OnCrash and Protection are applied to the guest when the restore completes.
 	OnCrash    string        `msgpack:"on_crash" json:"on_crash"`
 	Protection vm.Protection `msgpack:"protection" json:"protection"`
-	// Whole: the disks lack nothing any more.
+	// Whole is set once the disks are complete.
 	Whole bool `msgpack:"whole,omitempty" json:"whole,omitempty"`
 }

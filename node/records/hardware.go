@@ -10,13 +10,14 @@ import (
 	"vmctl/vm/cloudinit"
 )
 
-// Hardware names what device state belongs to: the parts of a spec that change the
-// machine. Both nodes compare it, so its making does not change.
+// HardwareHash returns a hash of the parts of a spec that define the virtual hardware, which
+// determines whether saved device state is compatible. Both nodes compare it, so its computation
+// must not change.
 func Hardware(spec vm.Spec) []byte {
 	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false
 	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.Empty(spec.CDROMs)
 	spec.Limits = vm.Limits{}
-	if spec.CloudInit != nil { // what the disk says is no part of any state
+	if spec.CloudInit != nil { // the seed disk's content is not device state
 		spec.CloudInit = new(cloudinit.CloudInit)
 	}
 	data, err := msgpack.Marshal(spec)
@@ -27,5 +28,5 @@ func Hardware(spec vm.Spec) []byte {
 	return sum[:]
 }
 
-// OtherHardware says whether two specs differ in it.
+// HardwareDiffers reports whether two specs define different virtual hardware.
 func OtherHardware(a, b vm.Spec) bool { return !bytes.Equal(Hardware(a), Hardware(b)) }

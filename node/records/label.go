@@ -12,43 +12,43 @@ import (
 	"vmctl/vm"
 )
 
-// Label says, beside the files of a guest, what they are. With it a directory is whole by
-// itself: a node that does not know the guest any more can have it back.
+// Label is a file in a guest's directory that describes the guest. It makes the directory
+// self-contained, so that a node that has lost its database can register the guest again.
 type Label struct {
 	UUID    string  `json:"uuid"`
-	Node    string  `json:"node"`              // whose directory it is
-	Cluster string  `json:"cluster,omitempty"` // the id of the one that this node is in
-	Peer    string  `json:"peer,omitempty"`    // the other node
-	Replica bool    `json:"replica,omitempty"` // as in Place
-	Epoch   uint64  `json:"epoch,omitempty"`   // as in Place
-	Left    string  `json:"left,omitempty"`    // the node that has the guest; this one has left it, as its user wanted
+	Node    string  `json:"node"`              // the node that owns the directory
+	Cluster string  `json:"cluster,omitempty"` // the ID of that node's cluster
+	Peer    string  `json:"peer,omitempty"`    // that node's peer
+	Replica bool    `json:"replica,omitempty"` // as in LocalState
+	Epoch   uint64  `json:"epoch,omitempty"`   // as in LocalState
+	Left    string  `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
 	Spec    vm.Spec `json:"spec"`
 
-	Moved     []MovedDisk `json:"moved,omitempty"`      // as in Place
-	UserFiles []UserFile  `json:"user_files,omitempty"` // as in Place
+	Moved     []MovedDisk `json:"moved,omitempty"`      // as in LocalState
+	UserFiles []UserFile  `json:"user_files,omitempty"` // as in LocalState
 
 	Filling *Filling `json:"filling,omitempty"` // as in Guest
 }
 
-// LabelName is the file's name in the directory of the guest.
+// LabelName is the name of the label file in a guest's directory.
 const LabelName = "guest.json"
 
-// IsCopy says whether the files are another node's guest, and have never been run here.
+// IsPeerReplica reports whether the files are a replica of another node's guest and have never been
+// run here.
 func (l Label) IsCopy() bool { return l.Replica && l.Epoch == 0 }
 
-// Place is what the label says of the files.
+// LocalState returns the local state that the label records.
 func (l Label) Place() Place {
 	return Place{Replica: l.Replica, Epoch: l.Epoch, Moved: l.Moved, UserFiles: l.UserFiles}
 }
 
-// Write makes the label of a directory durable. Without the directory there is nothing to
-// say, and that is fs.ErrNotExist.
+// Write durably stores the label in dir. It returns fs.ErrNotExist if dir does not exist.
 func (l Label) Write(dir string) error {
 	data, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
 		return fmt.Errorf("label %s: %w", dir, err)
 	}
-	// Every agent labels all its guests when it starts, and most labels are right already.
+	// An agent labels all its guests at startup, and most labels are already correct.
 	if old, err := os.ReadFile(filepath.Join(dir, LabelName)); err == nil && string(old) == string(data)+"\n" {
 		return nil
 	}
@@ -62,7 +62,7 @@ func (l Label) Write(dir string) error {
 	return errors.Join(file.Close(), durable.Files{}.SyncDir(dir))
 }
 
-// ReadLabel reads what Write has written; fs.ErrNotExist: there is none.
+// ReadLabel reads the label in dir. It returns fs.ErrNotExist if there is none.
 func ReadLabel(dir string) (l Label, err error) {
 	data, err := os.ReadFile(filepath.Join(dir, LabelName))
 	if err == nil {
@@ -74,7 +74,8 @@ func ReadLabel(dir string) (l Label, err error) {
 	return l, nil
 }
 
-// RemoveLabel keeps the rest of a guest that is being removed from being taken for one.
+// RemoveLabel deletes the label in dir, so that the remains of a guest being removed are not
+// mistaken for a guest.
 func RemoveLabel(dir string) error {
 	if err := os.Remove(filepath.Join(dir, LabelName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove a guest's label: %w", err)

@@ -5,25 +5,24 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Purposes of the connections on which a guest's owner speaks with the node that has
-// its replica.
+// Purposes of the connections from a guest's primary to its secondary.
 const (
 	PurposeDisks      = "disks"
 	PurposeCheckpoint = "checkpoint"
-	PurposeBoot       = "boot"  // kernel and initrd: QEMU wants the files to be there
-	PurposeTrial      = "trial" // could its QEMU load the guest's state?
+	PurposeBoot       = "boot"  // copies the kernel and initrd, which QEMU needs as files
+	PurposeTrial      = "trial" // checks that the secondary's QEMU can load the guest's state
 )
 
-// OpenRequest is the owner's first word on a replication stream.
+// OpenRequest is the primary's first message on a replication stream.
 type OpenRequest struct {
 	Epoch uint64     `msgpack:"epoch"`
 	Disks []DiskSize `msgpack:"disks"`
-	// Grow: the disks are to be made that large and no stream follows.
+	// Grow asks only to enlarge the replica's disks to the given sizes. No stream follows.
 	Grow bool `msgpack:"grow,omitempty"`
-	// From is the moment of this node at which it gave the guest to this owner, all
-	// of whose disks have gone on from there; nil: they may lack something of this node's.
+	// From is the point at which the secondary switched the guest over to this primary, if all of
+	// the primary's disks descend from it. If nil, they may lack writes that the secondary has.
 	From *Moment `msgpack:"from,omitempty"`
-	// Spec identifies the owner's record of the guest; nil: the owner's version does not send it.
+	// Spec identifies the primary's record of the guest. Older versions do not send it.
 	Spec *Revision `msgpack:"spec,omitempty"`
 }
 
@@ -36,22 +35,22 @@ type Revision struct {
 // Revision returns the revision of the record.
 func (g Guest) Revision() *Revision { return &Revision{g.Epoch, g.Version} }
 
-// Has reports whether the record is at a revision or a later one.
+// IsAtLeast reports whether the record is at revision r or later.
 func (g Guest) Has(r Revision) bool {
 	return g.Epoch > r.Epoch || g.Epoch == r.Epoch && g.Version >= r.Version
 }
 
-// OpenAnswer is the other node's.
+// OpenResponse is the secondary's reply to an OpenRequest.
 type OpenAnswer struct {
-	Replica []byte `msgpack:"replica"`         // which one it is
-	Holds   bool   `msgpack:"holds,omitempty"` // it keeps what it has during a resync
-	Holes   bool   `msgpack:"holes,omitempty"` // it reports the holes of its images
-	// Ledger describes the replica's generation; nil: the peer's version has none.
+	Replica []byte `msgpack:"replica"`         // the replica's identity
+	Holds   bool   `msgpack:"holds,omitempty"` // the secondary retains its old data during a resync
+	Holes   bool   `msgpack:"holes,omitempty"` // the secondary reports the holes in its images
+	// Ledger describes the replica's generation. Older versions do not send it.
 	Ledger *ledger.Report `msgpack:"ledger,omitempty"`
 }
 
-// KindBootPart is a part of a boot file, of BootPart bytes at most; an empty one says
-// that all are in place.
+// A KindBootPart frame carries up to MaxBootPart bytes of a boot file. An empty frame confirms that
+// all files are in place.
 const (
 	KindBootPart wire.Kind = 64
 	BootPart               = 256 << 10
@@ -64,24 +63,24 @@ type BootFile struct {
 	Sum  []byte `msgpack:"sum"` // SHA-256
 }
 
-// BootWanted lists the files the other node lacks.
+// BootWanted lists the boot files that the secondary lacks.
 type BootWanted struct {
 	Names []string `msgpack:"names"`
 }
 
-// TrialQuestion asks who loads; a state follows if the owner does not know what
-// became of that pair.
+// CompatRequest starts a compatibility check by asking for the identity of the secondary's QEMU.
+// The guest's state follows, unless the primary already knows the result for that combination.
 type TrialQuestion struct {
-	// Spec identifies the record whose hardware is tried; nil: the owner's version does not send it.
+	// Spec identifies the record whose hardware is checked. Older versions do not send it.
 	Spec *Revision `msgpack:"spec,omitempty"`
 }
 
-// TrialSelf names the QEMU that would load it.
+// CompatIdentity identifies the QEMU that would load the guest's state.
 type TrialSelf struct {
 	QEMU string `msgpack:"qemu"`
 }
 
-// TrialVerdict says whether it does.
+// CompatResult reports whether that QEMU can load the guest's state.
 type TrialVerdict struct {
 	QEMU   string `msgpack:"qemu"`
 	Loads  bool   `msgpack:"loads"`

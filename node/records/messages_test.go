@@ -6,8 +6,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// A peer of the version before says nothing of its replica, and an owner of the
-// version before does not listen.
+// TestOpenResponseCompatibility checks both directions against the previous version, whose
+// secondary sends no replica identity and whose primary ignores it.
 func TestOpenOneVersionBack(t *testing.T) {
 	silent, err := wire.Encode(struct{}{})
 	if err != nil {

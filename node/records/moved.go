@@ -6,14 +6,14 @@ import (
 	"vmctl/vm"
 )
 
-// MovedDisk is a disk that its user has moved, as it is on this node.
+// RelocatedDisk is the file on this node of a disk that is not at its default path.
 type MovedDisk struct {
 	Name   string `msgpack:"name" json:"name"`
 	Path   string `msgpack:"path" json:"path"`
 	Format string `msgpack:"format" json:"format"`
 }
 
-// Files are the moved disks and the user's files in use, as a vm.Layout has them.
+// DiskFiles returns the relocated disks and the user's files in use by disk name, for a vm.Layout.
 func (p Place) Files() map[string]vm.DiskFile {
 	files := map[string]vm.DiskFile{}
 	for _, f := range p.UserFiles {
@@ -27,8 +27,8 @@ func (p Place) Files() map[string]vm.DiskFile {
 	return files
 }
 
-// SetMoved has a disk be in another file. An empty path is where it was made. The disk
-// does not return to a file of the user's afterwards.
+// SetDiskFile records that a disk is in file, or at its default path if file.Path is empty. The
+// disk no longer returns to a user's file afterwards.
 func (p *Place) SetMoved(name string, file vm.DiskFile) {
 	p.ForgetUserFile(name)
 	moved := slices.DeleteFunc(slices.Clone(p.Moved), func(d MovedDisk) bool { return d.Name == name })

@@ -8,8 +8,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestMovedOneVersionBack: a row of an agent that knows of no moved disks has none, and a
-// disk that went back to where it was made is not on record.
+// TestRelocatedDiskRecords checks that a record from an agent without disk relocation has no
+// relocated disks, and that a disk moved back to its default path is no longer listed.
 func TestMovedOneVersionBack(t *testing.T) {
 	old, err := msgpack.Marshal(map[string]any{"replica": true, "epoch": 3, "sizes": nil, "prepared": 0, "disks": nil, "boot_id": "x"})
 	if err != nil {

@@ -8,47 +8,49 @@ import (
 	"vmctl/vm"
 )
 
-// Guest is what both nodes know of a guest: the owner writes it and
-// sends it to the peer. Who owns it stands in the lease core's own record.
+// Guest is the record of a guest that both nodes store. The owner writes it and sends it to the
+// peer. Ownership itself is in the lease core's record.
 type Guest struct {
 	Spec    vm.Spec   `msgpack:"spec"`
-	Epoch   uint64    `msgpack:"epoch"`   // of the owner that wrote it
-	Version uint64    `msgpack:"version"` // rises with every change within the epoch
-	Run     bool      `msgpack:"run"`     // the user wants it to run
-	Removed bool      `msgpack:"removed"` // kept until the peer knows
+	Epoch   uint64    `msgpack:"epoch"`   // epoch of the owner that wrote the record
+	Version uint64    `msgpack:"version"` // incremented by every change within the epoch
+	Run     bool      `msgpack:"run"`     // the user wants the guest to run
+	Removed bool      `msgpack:"removed"` // tombstone, kept until the peer knows
 	Created time.Time `msgpack:"created"`
-	// Paused is what the user has said last of the guest that runs: a takeover may be
-	// from a checkpoint that is older. nil: nothing, or an agent that keeps no such word
-	// wrote this; then the checkpoint tells.
+	// Paused is the user's last pause or unpause of the running guest. It is stored because a
+	// failover may resume from an older checkpoint. If it is nil, because there was no such command
+	// or an older agent wrote the record, the checkpoint's run state applies.
 	Paused *bool `msgpack:"paused,omitempty"`
-	// Move is a move to the other node that is under way, or has just been made.
+	// Move is the migration that is in progress or not yet finalized, if any.
 	Move *Move `msgpack:"move,omitempty"`
-	// Single: the guest was moved, or was to be, and has no protection. The other node
-	// deletes what it has of it.
+	// Single is set for an unprotected guest after a migration, successful or not. It tells the
+	// peer to delete its copy of the guest.
 	Single bool `msgpack:"single,omitempty"`
-	// Snapshots are those that the guest goes on from, the nearest first.
+	// Snapshots are the snapshots from which the guest's state descends, nearest first.
 	Snapshots []string `msgpack:"snapshots,omitempty"`
-	// Back is when the guest went on from an earlier state last, after a crash; nil: never.
+	// Back is when the guest was last rolled back to an earlier state after a crash, or nil if
+	// never.
 	Back *time.Time `msgpack:"back,omitempty"`
-	// Filling is the backup that has what the guest's disks lack; nil: they lack nothing.
+	// Filling is the instant restore that is streaming the guest's disks, if any.
 	Filling *Filling `msgpack:"filling,omitempty"`
 }
 
-// Move is what a guest that is moved gets back: it is protected by checkpoints meanwhile.
+// Migration records a migration and the settings to restore afterwards. The guest has a temporary
+// protection level meanwhile.
 type Move struct {
-	From       string        `msgpack:"from"` // the node that moves it
+	From       string        `msgpack:"from"` // the source node
 	Protection vm.Protection `msgpack:"protection"`
-	// Away: that node is emptied, and stays the guest's home.
+	// Away is set if the source is being drained. The source then stays the guest's home.
 	Away bool `msgpack:"away,omitempty"`
-	// Still: it stands still for the move, and continues afterwards.
+	// Still is set if the guest was paused for the migration and must be unpaused afterwards.
 	Still bool `msgpack:"still,omitempty"`
-	// Takes is how many bytes its disks take on the other node, which keeps room for them;
-	// 0: it had a replica before.
+	// Takes is the number of bytes that the destination reserves for the disks, or 0 if it already
+	// had a replica.
 	Takes int64 `msgpack:"takes,omitempty"`
 }
 
-// NewerThan says which of two versions of a record stands. Of one version, that with more words:
-// an older vmctl keeps none that it does not know.
+// NewerThan reports whether r supersedes o. At the same epoch and version the record with more
+// settings wins, because an older vmctl drops settings that it does not know.
 func (r Guest) NewerThan(o Guest) bool {
 	if r.Epoch != o.Epoch || r.Version != o.Version {
 		return r.Epoch > o.Epoch || r.Epoch == o.Epoch && r.Version > o.Version
@@ -56,7 +58,8 @@ func (r Guest) NewerThan(o Guest) bool {
 	return r.words() > o.words()
 }
 
-// words counts those that an older vmctl loses. Without those of balancing it runs the same machine.
+// newerSettings counts the settings that an older vmctl drops. The balancing settings are counted
+// separately from the spec's additions, because they do not change the machine.
 func (r Guest) words() int {
 	n := len(r.Spec.Additions()) + len(r.Spec.Recovery.ApartFrom)
 	if r.Spec.Recovery.Pinned {
@@ -68,69 +71,70 @@ func (r Guest) words() int {
 	return n
 }
 
-// Place is what only this node knows: what the files here are.
+// LocalState describes a guest's files on this node. It is not sent to the peer.
 type Place struct {
-	// Replica: the disks are (or were, before this node took over) a replica's,
-	// raw and in the guest's own directory, whatever the spec says.
+	// Replica is set if the disks are a replica, or were one before this node took over. Such disks
+	// are raw images in the guest's directory, whatever the spec says.
 	Replica bool `msgpack:"replica"`
-	// Epoch is the one under which this node last ran the guest from these
-	// disks; 0: never. A replica of a later epoch must not be mixed with them.
+	// Epoch is the epoch in which this node last ran the guest from these disks, or 0 if never. A
+	// replica of a later epoch must not be mixed with them.
 	Epoch uint64 `msgpack:"epoch"`
-	// Sizes are those of the guest's disks when it last ran protected here.
+	// Sizes are the disk sizes when the guest last ran here with protection.
 	Sizes []DiskSize `msgpack:"sizes"`
-	// From is the moment of the owner before this one at which these disks were
-	// exactly as he left them; nil: they may lack something of his.
+	// From is the point at which these disks were identical to the previous owner's. If nil, they
+	// may lack some of that owner's writes.
 	From *Moment `msgpack:"from,omitempty"`
-	// Left is when this node gave the guest away by its own will; since then nobody
-	// has written to its disks here. nil: it did not, or they were written to.
+	// Left is the point at which this node switched the guest over to the peer. It is nil if there
+	// was no switchover, or if the disks here have been written to since.
 	Left *Moment `msgpack:"left,omitempty"`
-	// LeftAt is the time of Left, if there is one.
+	// LeftAt is the time of Left, if Left is set.
 	LeftAt time.Time `msgpack:"left_at,omitempty"`
-	// GaveUp says why the guest is not started any more; empty: it is.
+	// GaveUp is the reason why the agent no longer tries to start the guest, or "".
 	GaveUp string `msgpack:"gave_up,omitempty"`
-	// Resuming is set while the guest is being resumed under Epoch: the run state
-	// that its checkpoint has. A process found then may have been left halfway.
+	// Resuming is the run state of the checkpoint from which the guest is being resumed under
+	// Epoch. A QEMU that is found while it is set may be only partly resumed.
 	Resuming string `msgpack:"resuming,omitempty"`
-	// Arriving is the memory of the guest that runs here, as long as not all of it is
-	// here; nil: it is.
+	// Arriving is set while a post-copy migration to this node is still fetching memory.
 	Arriving *Arriving `msgpack:"arriving,omitempty"`
-	// Giving is the epoch in which the running guest was about to be given away; 0: it
-	// was not. It may have been left standing still for that.
+	// Giving is the epoch in which a switchover of the running guest began, or 0. The guest may
+	// have been left paused by it.
 	Giving uint64 `msgpack:"giving,omitempty"`
-	// Prepared is the owner's epoch the replica's disks were made ready for.
+	// Prepared is the owner's epoch for which the replica's disks were prepared.
 	Prepared uint64     `msgpack:"prepared"`
-	Disks    []DiskSize `msgpack:"disks"` // of the replica
-	// Was are the sizes that the replica's images may still have, not all of which
-	// are made as large as Disks says yet; nil: they are.
+	Disks    []DiskSize `msgpack:"disks"` // sizes of the replica's disks
+	// Was holds the previous sizes while the replica's images are being enlarged to Disks, and is
+	// nil afterwards.
 	Was    []DiskSize `msgpack:"was,omitempty"`
-	BootID string     `msgpack:"boot_id"` // of this host, when the replica was last joined
-	// Moved are the disks, the guest's or the replica's, that are not where they were made.
+	BootID string     `msgpack:"boot_id"` // this host's boot ID when replication last connected
+	// Moved lists the disks of the guest or replica that are not at their default path.
 	Moved []MovedDisk `msgpack:"moved,omitempty"`
-	// UserFiles are the files on this node that were given with path=.
+	// UserFiles are the files on this node that the user supplied with path=.
 	UserFiles []UserFile `msgpack:"user_files,omitempty"`
-	// Inodes has, by path, the disk.Inode of each user's file that the replica has opened. It
-	// counts only while Prepared is set.
+	// Inodes maps the path of each user's file that the replica has opened to its disk.Inode. It is
+	// valid only while Prepared is set.
 	Inodes map[string]string `msgpack:"inodes,omitempty"`
-	// Former is where moved disks were before this node deleted its copy of the guest. They go
-	// to the same directories if the guest comes back.
+	// Former lists where the relocated disks were before this node deleted its copy of the guest.
+	// They go to the same directories if the guest returns.
 	Former []MovedDisk `msgpack:"former,omitempty"`
-	// Unused are files that a disk was moved from, or is on its way to: what of them is no
-	// disk of the guest is deleted when nothing is on its way any more.
+	// Unused lists the source and destination files of relocations. Once no relocation is in
+	// progress, those that are not a disk of the guest are deleted.
 	Unused []string `msgpack:"unused,omitempty"`
-	// Restore is a snapshot that the guest is to go on from; nil: there is none.
+	// Restore is the pending snapshot restore, if any.
 	Restore *Restore `msgpack:"restore,omitempty"`
-	// Retained is set while the replica and the kept blocks of an epoch give that epoch's disks.
+	// Retained is set while an earlier epoch's disks can be rebuilt from the replica and the
+	// diverged blocks.
 	Retained *Retained `msgpack:"retained,omitempty"`
-	// Standing: the running guest stands still until its disk is in the file on record.
+	// Standing is set while the running guest is paused until its disk has switched to the recorded
+	// file.
 	Standing bool `msgpack:"standing,omitempty"`
 }
 
-// Retained describes the kept blocks that follow the replica.
+// Retained describes the log of diverged blocks that is kept up to date as the replica changes.
 type Retained struct {
 	Epoch    uint64 `msgpack:"epoch"`
-	Resynced bool   `msgpack:"resynced"` // all blocks that had diverged are kept
-	Diverged int64  `msgpack:"diverged"` // their bytes
-	// BootID is the boot in which later blocks are kept without a sync.
+	Resynced bool   `msgpack:"resynced"` // all blocks that had diverged are saved
+	Diverged int64  `msgpack:"diverged"` // their size in bytes
+	// BootID is the host boot during which further blocks are logged without fsync.
 	BootID string `msgpack:"boot_id,omitempty"`
 }
 
@@ -140,10 +144,10 @@ type DiskSize struct {
 	Size int64  `msgpack:"size" json:"size"`
 }
 
-// Moment is when an owner let go of a guest.
+// SwitchoverPoint identifies the state at which an owner released a guest.
 type Moment struct {
 	Epoch    uint64 `msgpack:"epoch"`
-	Sequence uint64 `msgpack:"sequence"` // of the last checkpoint; 0: it was shut down
+	Sequence uint64 `msgpack:"sequence"` // of the last checkpoint; 0 if the guest was shut down
 }
 
 var (
@@ -155,15 +159,14 @@ var (
 	Verifications = store.NewTable[Verified]("verified")
 )
 
-// End is how the last epoch of a guest's former owner ended, as this node knew it.
+// EpochEnd records how the last epoch of a guest's former owner ended, as seen by this node.
 type End struct {
 	Epoch uint64 `msgpack:"epoch"`
-	// Whole: the replica that another node went on with had every acknowledged write.
+	// Whole is set if the replica that took over had every acknowledged write.
 	Whole bool `msgpack:"whole"`
 }
 
-// Verified is the last complete verification of a guest's replica by this
-// node.
+// Verification is the result of this node's last complete verification of a guest's replica.
 type Verified struct {
 	Time      time.Time `msgpack:"time"`
 	State     string    `msgpack:"state"`
@@ -173,6 +176,6 @@ type Verified struct {
 	Unsettled int64     `msgpack:"unsettled"`
 }
 
-// Schema lists the database's migrations, oldest first. The first has nothing
-// to do: tables are made when first written.
+// Schema lists the database migrations, oldest first. The first version needs none, because tables
+// are created on their first write.
 var Schema = []store.Migration{}

@@ -6,20 +6,20 @@ import (
 	"vmctl/vm"
 )
 
-// Restore is a snapshot that the guest is to go on from. It stands from the moment that
-// nothing can fail any more for lack of the snapshot until the guest is about to go on:
-// whoever finds it begins with it. What runs of the guest meanwhile is ended.
+// Restore is a pending snapshot restore. It is recorded once the restore can no longer fail for
+// lack of the snapshot, and cleared just before the guest resumes. An agent that finds it completes
+// the restore first, and kills any QEMU of the guest that is still running.
 type Restore struct {
-	Snapshot string      `msgpack:"snapshot"`        // its key on this node, or in the place
-	Place    string      `msgpack:"place,omitempty"` // for backups, if it is there
-	From     []string    `msgpack:"from"`            // what the guest goes on from then; see Guest
-	Name     string      `msgpack:"name"`            // of the snapshot, for people
-	Epoch    uint64      `msgpack:"epoch"`           // of this node as the guest's owner: in a later one it is void
-	Spec     vm.Spec     `msgpack:"spec"`            // of the guest
-	Disks    []MovedDisk `msgpack:"disks"`           // whole, in files of their own
-	Old      []string    `msgpack:"old"`             // files of the guest's disks that are deleted then
+	Snapshot string      `msgpack:"snapshot"`        // the snapshot's key, on this node or on the target
+	Place    string      `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
+	From     []string    `msgpack:"from"`            // the new value of Guest.Snapshots
+	Name     string      `msgpack:"name"`            // the snapshot's display name
+	Epoch    uint64      `msgpack:"epoch"`           // this node's epoch as owner; a later epoch invalidates the restore
+	Spec     vm.Spec     `msgpack:"spec"`            // the guest's spec after the restore
+	Disks    []MovedDisk `msgpack:"disks"`           // complete images in separate files
+	Old      []string    `msgpack:"old"`             // previous disk files, deleted afterwards
 	Memory   bool        `msgpack:"memory"`
-	// Staged are files that get their names in Disks when the guest has been stopped.
+	// Staged lists files that are renamed to their paths in Disks once the guest has stopped.
 	Staged []StagedDisk `msgpack:"staged,omitempty"`
 }
 
@@ -29,8 +29,8 @@ type StagedDisk struct {
 	To   string `msgpack:"to"`
 }
 
-// Take has the disks be those of the snapshot. It can be done twice. Without memory there is
-// nothing else to restore.
+// Apply makes the snapshot's disks the guest's disks in p. It is idempotent. A restore without
+// memory is then complete and is cleared.
 func (r Restore) Take(p *Place) {
 	p.Moved, p.Sizes = r.Disks, nil
 	p.UserFiles = slices.DeleteFunc(slices.Clone(p.UserFiles), func(f UserFile) bool { return !f.Outdated || !f.In(r.Spec) })
@@ -40,7 +40,8 @@ func (r Restore) Take(p *Place) {
 		}
 	}
 	p.Unused = append(p.Unused[:len(p.Unused):len(p.Unused)], r.Old...)
-	// The staged files have their final names. A later restore may write to their former ones.
+	// The staged files have their final names by now. A later restore may reuse their temporary
+	// names.
 	r.Staged = nil
 	if !r.Memory {
 		p.Restore = nil

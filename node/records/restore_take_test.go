@@ -2,8 +2,9 @@ package records
 
 import "testing"
 
-// A restore whose guest does not start stays on record. Taking it again must not rename the
-// half-written file of a later restore over the disk.
+// TestAppliedRestoreHasNoStagedFiles covers a restore that stays on record because its guest does
+// not start. Applying it again must not rename the half-written file of a later restore over the
+// disk.
 func TestTakenRestoreHasNoStagedFiles(t *testing.T) {
 	restore := Restore{Name: "first", Memory: true, Staged: []StagedDisk{{From: "/srv/a.raw.restoring", To: "/srv/a.raw"}}}
 	place := Place{Restore: &restore}

@@ -10,28 +10,28 @@ import (
 	"vmctl/store"
 )
 
-// Setting is something that a user has set. The word of who changed it last stands. A node passes
-// on also those that it does not know.
+// Setting is a stored user setting. The last write wins. A node also passes on settings that it
+// does not understand.
 type Setting struct {
 	Changed time.Time `msgpack:"changed"`
-	Value   []byte    `msgpack:"value"` // empty: it is removed, which the other node may not know yet
+	Value   []byte    `msgpack:"value"` // empty is a tombstone, kept for the peer
 }
 
-// PairSettings are alike on both nodes.
+// SharedSettings holds the settings that are replicated between the nodes.
 var (
 	PairSettings = store.NewTable[Setting]("pair-settings")
 	ownSettings  = store.NewTable[Setting]("own-settings")
 )
 
-// Settings are those of one kind, by name.
+// Settings accesses the settings of one kind by name.
 type Settings[T any] struct {
 	DB   *store.DB
 	Kind string
-	// Share has the other node hear of a change; nil: they are this node's alone.
+	// Share notifies the peer of a change. If it is nil, the settings are local to this node.
 	Share func()
 }
 
-// All lists them.
+// All returns the settings by name.
 func (s Settings[T]) All() (map[string]T, error) {
 	all, table := map[string]T{}, PairSettings
 	if s.Share == nil {
@@ -52,7 +52,7 @@ func (s Settings[T]) All() (map[string]T, error) {
 	})
 }
 
-// Set stores one, or removes it if value is nil.
+// Set stores a setting, or removes it if value is nil.
 func (s Settings[T]) Set(name string, value *T) (err error) {
 	key, next := s.Kind+"/"+name, Setting{Changed: time.Now()}
 	if value != nil {
@@ -73,7 +73,7 @@ func (s Settings[T]) Set(name string, value *T) (err error) {
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
-		if !next.Changed.After(row.Value.Changed) { // the other node's clock is ahead
+		if !next.Changed.After(row.Value.Changed) { // the peer's clock is ahead
 			next.Changed = row.Value.Changed.Add(1)
 		}
 		_, err = table.Put(tx, key, next)

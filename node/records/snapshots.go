@@ -2,13 +2,14 @@ package records
 
 import "vmctl/store"
 
-// SnapshotCopy is what this node knows of a snapshot's copy on the other node.
+// SnapshotCopy tracks the peer's copy of a snapshot.
 type SnapshotCopy struct {
-	// Made: it was made from here, and is not made again if its user removes it.
+	// Made is set once this node has created the copy. It is not created again if the user removes
+	// it.
 	Made bool `msgpack:"made"`
-	// Remove: it is to be removed as soon as the other node answers.
+	// Remove is set if the copy must be removed as soon as the peer is reachable.
 	Remove bool `msgpack:"remove,omitempty"`
 }
 
-// SnapshotCopies are by the snapshots' IDs.
+// SnapshotCopies is keyed by snapshot ID.
 var SnapshotCopies = store.NewTable[SnapshotCopy]("snapshots")

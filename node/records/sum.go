@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// sums has a knownSum by path: a guest's boot files are compared with every link to its replica.
+// sumCache maps a path to its cachedSum. Boot files are compared on every connection to the
+// replica, so hashing them each time would be wasteful.
 var sums sync.Map
 
 type knownSum struct {
@@ -17,17 +18,18 @@ type knownSum struct {
 	sum []byte
 }
 
-// fileVersion is another one when a file was written or replaced.
+// fileVersion changes whenever a file is written or replaced.
 type fileVersion struct {
 	inode   uint64
 	size    int64
 	changed syscall.Timespec
 }
 
-// settled is how old a change must be for the next one to have another time.
+// minCacheAge is how old a file's ctime must be before its sum is cached, so that the next write is
+// certain to change the ctime.
 const settled = time.Second
 
-// SumFile is how a file is told from another: its size and SHA-256.
+// SumFile returns the size and SHA-256 of a file.
 func SumFile(path string) (size int64, sum []byte, err error) { return sumFile(path, time.Now()) }
 
 func sumFile(path string, now time.Time) (size int64, sum []byte, err error) {

@@ -28,7 +28,8 @@ func TestSumFollowsTheFile(t *testing.T) {
 	}
 }
 
-// TestPinOutlivesAnOlderPeer: the copy of a vmctl that does not know the words gives way.
+// TestPinOutlivesAnOlderPeer checks that a record with balancing settings supersedes the copy from
+// an older vmctl that dropped them.
 func TestPinOutlivesAnOlderPeer(t *testing.T) {
 	var old, pinned, apart Guest
 	pinned.Spec.Recovery.Pinned, apart.Spec.Recovery.ApartFrom = true, []string{"db"}

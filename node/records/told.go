@@ -2,13 +2,14 @@ package records
 
 import "time"
 
-// Standby is what people see of the QEMU that waits to take a guest over, on both nodes.
+// Standby is the status of the QEMU that waits to take over a guest. Both nodes show it to users.
 type Standby struct {
-	State  string `msgpack:"state"` // api.StandbyReady and others; empty: not looked yet
+	State  string `msgpack:"state"` // such as api.StandbyReady; empty if not checked yet
 	Reason string `msgpack:"reason"`
 }
 
-// StandbyFailed begins the Reason of a standby whose QEMU does not start. 74ae0454 sends it too.
+// StandbyFailed is the prefix of Reason if the standby's QEMU does not start. The peer matches it,
+// and release 74ae0454 sends it too, so it must not change.
 const StandbyFailed = "it could not start"
 
 func (s Standby) String() string {
@@ -18,26 +19,25 @@ func (s Standby) String() string {
 	return s.Reason
 }
 
-// Fallback is what a takeover of a replica would begin from although it lacks
-// writes: only an operator orders that. The standby finds it out and tells it the
-// owner.
+// Fallback is the state from which a replica that lacks writes would be promoted. Only an operator
+// can order that. The secondary determines the state and reports it to the primary.
 type Fallback struct {
-	To    string    `msgpack:"to"` // api.FallbackCheckpoint and others; empty: the replica is whole, and followed
+	To    string    `msgpack:"to"` // such as api.FallbackCheckpoint; empty if the replica is in sync
 	Time  time.Time `msgpack:"time"`
-	Bytes int64     `msgpack:"bytes"` // that keeping it takes
-	// Unflushed: the host lost power, or crashed, while the disks were written to.
+	Bytes int64     `msgpack:"bytes"` // space used to retain this state
+	// Unflushed is set if the host crashed or lost power while the disks were being written.
 	Unflushed bool `msgpack:"unflushed,omitempty"`
 }
 
-// Kept are a guest's disks as this node wrote them last before another
-// took over; they may hold writes that nobody else has.
+// DivergedDisks are a guest's disks as this node last wrote them before a failover. They may hold
+// writes that no other node has.
 type Kept struct {
 	Epoch uint64    `msgpack:"epoch"`
 	Path  string    `msgpack:"path"`
-	Bytes int64     `msgpack:"bytes"` // that they take
+	Bytes int64     `msgpack:"bytes"` // space used
 	Since time.Time `msgpack:"since"`
-	// Whole: the node that took over had every acknowledged write. What it lacks is what
-	// any takeover loses.
+	// Whole is set if the node that took over had every acknowledged write. It then lacks only what
+	// any failover loses.
 	Whole bool `msgpack:"whole,omitempty"`
 	// Blocks and Inexact are described in api.Kept.
 	Blocks  bool `msgpack:"blocks,omitempty"`

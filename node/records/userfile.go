@@ -18,12 +18,12 @@ type UserFile struct {
 	Format string `msgpack:"format" json:"format"`
 	// Outdated is set while the disk is in another file, on either node.
 	Outdated bool `msgpack:"outdated,omitempty" json:"outdated,omitempty"`
-	// Fingerprint is that of the file when it became outdated. A file that somebody has
-	// changed since then is not overwritten.
+	// Fingerprint identifies the file's state when it became outdated. A file that has changed
+	// since then is not overwritten.
 	Fingerprint string `msgpack:"fingerprint,omitempty" json:"fingerprint,omitempty"`
 }
 
-// In reports whether a spec still gives this file to the guest.
+// IsIn reports whether spec still assigns this file to the guest.
 func (f UserFile) In(spec vm.Spec) bool {
 	return slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Name == f.Name && d.Path == f.Path })
 }
@@ -52,7 +52,7 @@ func (p *Place) UseUserFile(d vm.Disk) {
 	p.UserFiles = append(p.UserFiles, UserFile{Name: d.Name, Path: d.Path, Format: d.Format})
 }
 
-// ForgetUserFile leaves the user's file of a disk alone from now on.
+// ForgetUserFile stops tracking the user's file of a disk, so vmctl no longer touches it.
 func (p *Place) ForgetUserFile(name string) {
 	p.UserFiles = slices.DeleteFunc(slices.Clone(p.UserFiles), func(f UserFile) bool { return f.Name == name })
 }

@@ -2,7 +2,8 @@ package records
 
 import "cmp"
 
-// Version is enough of a guest record to decide which of two stands.
+// Version holds the parts of a guest record that decide which of two records is newer. Words counts
+// the settings that an older vmctl drops.
 type Version struct {
 	Epoch   uint64 `msgpack:"e"`
 	Number  uint64 `msgpack:"n"`

@@ -11,15 +11,15 @@ import (
 	"vmctl/vm/host"
 )
 
-// Without an answer of KVM's a guest whose user asked for it is made for it, and one
-// whose user did not is not, which people hear of.
+// TestAcceleratorChoice checks that, while the KVM probe is pending, a guest gets KVM only if the
+// user asked for it. Any other guest falls back to emulation, with a warning event.
 func TestMadeForTheAccelerator(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	desk := eventstest.NewDesk(t, db)
 	for _, test := range []struct {
 		found        host.Result
-		wanted, made string // empty: refused
+		wanted, made string // made is empty if the spec is refused
 		told         []string
 	}{
 		{host.Result{Accel: host.KVM}, "", host.KVM, nil},

@@ -10,13 +10,14 @@ import (
 	"vmctl/vm/qga"
 )
 
-// addressesOf are those at which a guest can be reached: as the agent in it says, else as it was
-// told them when it booted, or as this host has met them. IPv4 comes first.
+// guestAddresses returns the IP addresses at which a guest can be reached, IPv4 first. It prefers
+// those reported by the guest agent, and falls back to the cloud-init configuration and this host's
+// neighbour table.
 func addressesOf(spec vm.Spec, said []qga.Card) (texts []string) {
 	var found []netip.Addr
 	for _, nic := range spec.NICs {
 		if nic.Type == vm.NICUser {
-			continue // nobody outside can use its address
+			continue // not reachable from outside
 		}
 		for _, card := range said {
 			if strings.EqualFold(card.MAC, nic.MAC) {

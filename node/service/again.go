@@ -10,14 +10,14 @@ import (
 	"vmctl/store"
 )
 
-// A guest that is made again after its removal has its UUID again. Whoever has heard of the
-// former one knows the new one by a higher epoch.
+// A guest that is recreated after its removal keeps its UUID. Nodes and witnesses that knew the
+// removed guest recognize the new one by its higher epoch.
 
-// freeBound is how long it may take until everybody has heard of a removal.
+// uuidReleaseTimeout is how long to wait for all voters to learn of a removal.
 const freeBound = 5 * time.Second
 
-// Free says whether a new guest can have a UUID: nobody has had it, or everybody knows that the
-// guest which had it is removed. It waits a moment for that.
+// AwaitUUIDFree reports whether a new guest may use uuid: either no guest has had it, or all voters
+// know that its guest was removed. It waits briefly for a removal to propagate.
 func (b Beside) Free(ctx context.Context, uuid string) (free bool, err error) {
 	if free, err = b.isFree(ctx, uuid); free || err != nil || b.Guests.Get(uuid) != nil {
 		return free, err
@@ -41,7 +41,7 @@ func (b Beside) Free(ctx context.Context, uuid string) (free bool, err error) {
 	return free, err
 }
 
-// isTaken says whether a UUID that a spec has is that of a removed guest, and not free yet.
+// isUUIDRetiring reports whether uuid belongs to a removed guest and cannot be reused yet.
 func isTaken(ctx context.Context, c *Commands, uuid string) (taken bool, err error) {
 	if uuid == "" {
 		return false, nil
@@ -60,14 +60,14 @@ func (b Beside) isFree(ctx context.Context, uuid string) (free bool, err error) 
 	}
 	free = true
 	err = b.Core.Inspect(ctx, func(c *ha.Core) {
-		for _, g := range c.Status().Guests { // one that is removed goes when every voter knows
+		for _, g := range c.Status().Guests { // a removed guest is listed until all voters know
 			free = free && string(g.Guest) != uuid
 		}
 	})
 	return free, err
 }
 
-// last is the epoch of the guest that has or had a UUID; 0: there was none.
+// lastRecordedEpoch returns the epoch of the guest that has or had uuid, or 0 if there was none.
 func last(c *Commands, uuid string) (epoch uint64, alive bool, err error) {
 	err = c.DB.View(func(tx *store.Tx) error {
 		row, err := records.Guests.Get(tx, uuid)

@@ -12,16 +12,16 @@ import (
 	"vmctl/node/task"
 )
 
-// Autostart has the guests of this node that are to start with their host want to run,
-// once after each start of the host. In maintenance that waits until its end. boot tells
-// one start of the host from the next: that of an agent alone changes nothing.
+// Autostart marks this node's autostart guests as wanted, once per host boot. In maintenance mode
+// it waits until maintenance ends. bootID identifies the host boot, so restarting only the agent
+// starts nothing.
 func (c *Commands) Autostart(ctx context.Context, boot string) {
 	if c.Self.HostStarted(boot) {
 		for c.Self.Maintenance() && ctx.Err() == nil {
 			task.Pause(ctx, time.Second)
 		}
 		for _, g := range inOrder(c.Guests.List()) {
-			if ctx.Err() != nil { // the next agent does the rest
+			if ctx.Err() != nil { // the next agent starts the rest
 				return
 			}
 			if err := c.autostart(ctx, g); err != nil {
@@ -54,8 +54,9 @@ func (c *Commands) autostart(ctx context.Context, g *guest.Guest) error {
 	return nil
 }
 
-// inOrder has guests follow those that they start after, and else a higher priority come
-// first: the planner lets none wait for one that nobody wants yet.
+// inStartOrder sorts guests so that each follows its dependencies, and otherwise by descending
+// priority. The order matters because the planner does not wait for a dependency that is not wanted
+// yet.
 func inOrder(guests []*guest.Guest) (ordered []*guest.Guest) {
 	slices.SortStableFunc(guests, func(a, b *guest.Guest) int {
 		return cmp.Compare(b.Spec().Recovery.Priority, a.Spec().Recovery.Priority)

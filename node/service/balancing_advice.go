@@ -15,14 +15,15 @@ import (
 	"vmctl/vm"
 )
 
-// Balancing implements api.Balancer.
+// Balancer balances guests between the two hosts and runs load-balanced services. It implements
+// api.Balancer.
 type Balancing struct {
 	Commands   *Commands
-	Agent      *api.Client // this node's
+	Agent      *api.Client // client for this node's agent
 	Alarms     *events.Alarms
 	Thresholds scheduler.Thresholds
 
-	states sync.Map // a spread.State by the name of its service
+	states sync.Map // network.State by service name
 }
 
 func settings[T any](b *Balancing, kind string) records.Settings[T] {
@@ -47,7 +48,8 @@ func (b *Balancing) Balance(ctx context.Context) (api.Balance, error) {
 	return b.advise(ctx, time.Second)
 }
 
-// advise watches the load for a time if the history does not have it.
+// advise returns the balancing recommendation. If the load history has no usable data, it samples
+// the load for sampleTime.
 func (b *Balancing) advise(ctx context.Context, watch time.Duration) (api.Balance, error) {
 	out := api.Balance{Auto: b.auto(), Hosts: []api.BalanceHost{}}
 	status, err := b.Commands.Status(ctx)
@@ -83,7 +85,7 @@ func (b *Balancing) advise(ctx context.Context, watch time.Duration) (api.Balanc
 	return out, nil
 }
 
-// hindrance is why no guest moves, whatever the load.
+// blockedReason returns why no guest can be migrated regardless of load, or "".
 func (b *Balancing) hindrance(status api.Status) string {
 	c := b.Commands
 	switch {
@@ -115,7 +117,7 @@ func moved(room admission.Pair, guest, to string) admission.Pair {
 	return room
 }
 
-// balancingHeld is why a guest does not go to a host.
+// immovableReason returns why the balancer must not migrate a guest to the given host, or "".
 func balancingHeld(v api.VM, spec vm.Spec, used api.GuestUsage, room admission.Pair, to string) string {
 	switch _, fits := moved(room, v.Name, to).Fit(to); {
 	case spec.Recovery.Pinned:

@@ -24,7 +24,7 @@ func TestHeld(t *testing.T) {
 		"replica is not":      func(f *facts) { f.v.Protection.Level = vm.ProtectResume },
 		"belongs to its host": func(f *facts) { f.spec.NICs = []vm.NIC{{Type: vm.NICUser}} },
 		"a file of its host":  func(f *facts) { f.spec.Disks = []vm.Disk{{Path: "/dev/sdb"}} },
-		"b alone could not":   func(*facts) {}, // it is not known what b has
+		"b alone could not":   func(*facts) {}, // b's capacity is unknown
 	} {
 		f := facts{v: api.VM{Name: "web", State: "running", Protection: api.Protection{Level: vm.ProtectNone}}}
 		change(&f)
@@ -34,7 +34,8 @@ func TestHeld(t *testing.T) {
 	}
 }
 
-// TestLastMove: one by hand, or a takeover, counts as one by load does.
+// TestLastSeenOnPeer checks that a manual migration or a failover counts like a migration by the
+// balancer.
 func TestLastMove(t *testing.T) {
 	var past []api.LoadPoint
 	for i, node := range []string{"b", "b", "a", "a"} {

@@ -10,7 +10,7 @@ import (
 	"vmctl/node/task"
 )
 
-// Run moves guests while its user wants that, until ctx ends.
+// Run migrates guests to even out the load while automatic balancing is on, until ctx is done.
 func (b *Balancing) Run(ctx context.Context) {
 	c, window := b.Commands, b.Thresholds.Window
 	watch := time.Second
@@ -25,7 +25,7 @@ func (b *Balancing) Run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			c.Log.Warn("guests are not balanced this time", "error", err)
 		}
-		// The history may lack the minute that is under way, and one at its edge.
+		// The history may be missing the current minute and one minute at the start of the window.
 		if err != nil || advice.VM == "" || advice.Seconds < max(window/2, window-2*time.Minute).Seconds() || !b.auto() {
 			return
 		}
@@ -35,7 +35,8 @@ func (b *Balancing) Run(ctx context.Context) {
 	})
 }
 
-// move notes the attempt first: one that fails, or ends the agent, is not made again each minute.
+// migrateAdvised migrates the recommended guest. It records the attempt first, so that a migration
+// that fails or crashes the agent is not repeated every minute.
 func (b *Balancing) move(ctx context.Context, advice api.Balance) error {
 	if err := settings[time.Time](b, "tried").Set(advice.VM, new(time.Now())); err != nil {
 		return fmt.Errorf("note that %s is to move: %w", advice.VM, err)

@@ -12,7 +12,7 @@ import (
 	"vmctl/vm"
 )
 
-// leastHistory is the shortest time of which the history, with its minutes, has a mean.
+// minHistoryWindow is the shortest window that the per-minute load history can average over.
 const leastHistory = 2 * time.Minute
 
 func (b *Balancing) usage(ctx context.Context) ([2]api.NodeUsage, error) {
@@ -21,7 +21,8 @@ func (b *Balancing) usage(ctx context.Context) ([2]api.NodeUsage, error) {
 	return [2]api.NodeUsage{own, other}, errors.Join(err, failed)
 }
 
-// measure finds the facts, and says of how many seconds the load of processors is the mean.
+// measure collects the scheduler's input. It also returns the number of seconds over which the CPU
+// load was averaged.
 func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.Duration) (p scheduler.Pair, seconds float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, watch+20*time.Second)
 	defer cancel()
@@ -43,7 +44,7 @@ func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.D
 		recent[0].Add(used[1], later[1])
 		used = later
 	}
-	busy := map[[2]string]float64{} // by host, and by guest
+	busy := map[[2]string]float64{} // keyed by {host} and by {host, guest}
 	for _, point := range recent {
 		seconds += point.Seconds
 		for _, h := range point.Hosts {
@@ -63,7 +64,7 @@ func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.D
 			if g == nil || v.Owner != u.Node {
 				continue
 			}
-			own := api.GuestUsage{Busy: true} // one that is off is kept apart all the same
+			own := api.GuestUsage{Busy: true} // stopped guests still count for anti-affinity
 			if at := slices.IndexFunc(u.Guests, func(g api.GuestUsage) bool { return g.UUID == v.UUID }); at >= 0 {
 				own = u.Guests[at]
 			}
@@ -76,7 +77,8 @@ func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.D
 	return p, seconds, nil
 }
 
-// copies is what a move sends. A guest with checkpoints sends its memory back afterwards.
+// migrationBytes estimates how many bytes migrating the guest sends. A guest with checkpoints also
+// sends its memory back afterwards.
 func copies(v api.VM, used api.GuestUsage) int64 {
 	if v.Protection.Level == vm.ProtectNone {
 		return used.ResidentBytes + used.DiskBytes
@@ -84,7 +86,8 @@ func copies(v api.VM, used api.GuestUsage) int64 {
 	return used.ResidentBytes
 }
 
-// lastMove is when a guest was on the other host last, whoever has moved it, if that is after a time.
+// lastSeenOnPeer returns when the guest last ran on the host that does not own it now, whatever
+// caused it to move. It returns last if that is later.
 func lastMove(v api.VM, last time.Time, past []api.LoadPoint) time.Time {
 	for _, point := range past {
 		if point.Time.After(last) && slices.ContainsFunc(point.Guests, func(g api.GuestLoad) bool { return g.VM == v.Name && g.Node != v.Owner }) {

@@ -17,7 +17,7 @@ import (
 	"vmctl/vm/network"
 )
 
-// alarmService stands while an instance is down, or this node could not have an address.
+// alarmService is raised while a backend is down or this node cannot take a service's address.
 const alarmService = "service-degraded"
 
 const mostServices = 32
@@ -63,7 +63,7 @@ func (b *Balancing) Services(ctx context.Context, here bool) ([]api.Service, err
 	if !here && len(all) > 0 && b.Commands.Core.PeerHeard() {
 		bound, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		theirs, _ = api.Loads{Client: b.Commands.PeerClient()}.Services(bound) // then no node is named
+		theirs, _ = api.Loads{Client: b.Commands.PeerClient()}.Services(bound) // on failure no node is shown
 	}
 	list := []api.Service{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
@@ -80,7 +80,7 @@ func (b *Balancing) Services(ctx context.Context, here bool) ([]api.Service, err
 	return list, err
 }
 
-// KeepServices has this node take part in each, until ctx ends.
+// RunServices runs this node's side of every load-balanced service until ctx is done.
 func (b *Balancing) KeepServices(ctx context.Context) {
 	type kept struct {
 		service *atomic.Pointer[network.Service]

@@ -11,40 +11,44 @@ import (
 	"vmctl/vm"
 )
 
-// Beside is what packages need of this one that do more for users.
+// InternalAPI exposes the building blocks of Commands to other features, such as snapshots, backups
+// and imports.
 type Beside struct{ *Commands }
 
-// Own finds a guest that this node owns.
+// OwnedGuest returns the named guest, or an error if this node does not own it.
 func (b Beside) Own(name string) (*guest.Guest, error) { return b.ownGuest(name) }
 
-// Refuses is why no guest is made or started here by hand.
+// CheckAcceptsGuests returns an error if users may not create or start guests on this node, because
+// it is in maintenance or shutting down.
 func (b Beside) Refuses(verb, name string) error { return b.refusesGuests(verb, name) }
 
-// CreateNew creates a guest with the best hardware that its spec leaves open. fill, if not nil,
-// writes to the disks before there is a guest.
+// CreateNew creates a guest, choosing the best hardware where the spec leaves it open. If fill is
+// not nil, it is called to write the disks before the guest is registered.
 func (b Beside) CreateNew(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
 	return create(ctx, b.Commands, b.Equip(spec), creation{fresh: true, force: force}, fill)
 }
 
-// Create is CreateNew for a clone or a restored guest, which keeps its hardware.
+// Create is like CreateNew for a cloned or restored guest, which keeps its hardware.
 func (b Beside) Create(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
 	return create(ctx, b.Commands, spec, creation{force: force}, fill)
 }
 
-// Fits says why a guest cannot have the hardware of another time on this host.
+// CheckHardware returns an error if a guest cannot go back from its current spec to an earlier one
+// on this host.
 func (b Beside) Fits(ctx context.Context, then, now vm.Spec) error {
 	host, _ := b.hostFor(ctx, then)
 	return specError(then.ValidateChange(now, host))
 }
 
-// HasMemory returns an error if a stopped guest with that spec could not start here for lack of memory.
+// CheckMemory returns an error if this host lacks the memory to start a stopped guest with spec.
 func (b Beside) HasMemory(word string, spec vm.Spec) error {
 	_, err := b.admitHere(word, spec, false)
 	return err
 }
 
-// Equipped says why a guest cannot run on this host for lack of something like a bridge, before much is
-// copied for it. Ports of the host may still be another guest's, or its own.
+// CheckPrerequisites returns an error if this host lacks something the guest needs, such as a
+// bridge. Call it before copying large amounts of data. Forwarded ports are not checked, because
+// this guest or another may still hold them.
 func (b Beside) Equipped(what string, spec vm.Spec, force bool) error {
 	if force || b.Lacks == nil {
 		return nil
@@ -59,8 +63,8 @@ func (b Beside) Equipped(what string, spec vm.Spec, force bool) error {
 	return nil
 }
 
-// Settled says why a guest cannot be taken as it is now, or changed. It waits for what
-// follows an end of it.
+// CheckSettled returns an error if the guest cannot be captured or changed in its current state. If
+// the guest has just stopped, it first waits for the cleanup to finish.
 func (b Beside) Settled(ctx context.Context, g *guest.Guest, word string) error {
 	if err := refuseFrozen(ctx, g, word); err != nil {
 		return err
@@ -80,18 +84,19 @@ func (b Beside) Settled(ctx context.Context, g *guest.Guest, word string) error 
 	return refuseFilling(word, g)
 }
 
-// Run has a guest run, and waits until it does. wanted: it was to run before, too.
+// StartGuest starts a guest and waits until it runs. wanted tells whether the guest was already
+// meant to run.
 func (b Beside) Run(ctx context.Context, g *guest.Guest, wanted bool) error {
 	return b.RunWithin(ctx, g, wanted, guest.StartBound)
 }
 
-// RunWithin is Run of a guest whose start may take longer.
+// StartGuestWithin is like StartGuest with a custom timeout.
 func (b Beside) RunWithin(ctx context.Context, g *guest.Guest, wanted bool, bound time.Duration) error {
 	if err := b.leaseable(ctx, g); err != nil {
 		return err
 	}
 	err := b.orderStart(ctx, g, func() (err error) {
-		if !wanted { // else its memory is counted already
+		if !wanted { // otherwise its memory is already counted
 			_, err = b.admitHere("start", g.Spec(), false)
 		}
 		return err
@@ -102,7 +107,8 @@ func (b Beside) RunWithin(ctx context.Context, g *guest.Guest, wanted bool, boun
 	return b.awaitUp(ctx, g, wanted, bound)
 }
 
-// Here are the guests that this node owns, as it sees them, without addresses: nobody else is asked.
+// OwnedVMs describes the guests that this node owns, without specs or IP addresses. It does not
+// contact the peer.
 func (b Beside) Here(ctx context.Context) []api.VM {
 	var owned []*guest.Guest
 	for _, g := range b.Guests.List() {
@@ -118,8 +124,8 @@ func (b Beside) Here(ctx context.Context) []api.VM {
 	return list
 }
 
-// Each does something for every i below n, some at a time: a guest that hangs does not
-// hold up the others.
+// forEachParallel calls do for every i in [0, n), several at a time, so that one hung guest does
+// not delay the others.
 func Each(n int, do func(i int)) {
 	const atOnce = 8
 	var all sync.WaitGroup

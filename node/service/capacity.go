@@ -13,7 +13,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// hostOf is what a node of the cluster has for guests, as far as it has said so.
+// hostCapacity returns a cluster node's capacity for guests. The peer's capacity is known only once
+// the peer has advertised it.
 func (c *Commands) hostOf(node string) admission.Host {
 	if node == c.Node {
 		return admission.Host{Name: node, Has: vm.Use{Memory: c.Host.Memory, Files: c.Files(), CPUs: c.Host.CPUs}, Known: c.Host.Memory > 0}
@@ -22,7 +23,7 @@ func (c *Commands) hostOf(node string) admission.Host {
 	return admission.Host{Name: node, Has: vm.Use{Memory: vm.Size(said.Memory), Files: vm.Size(said.Files), CPUs: said.CPUs}, Known: said.Memory > 0}
 }
 
-// Files is how large the tmpfs of guests' memory is; 0: it is not known.
+// RAMDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
 func (c *Commands) Files() vm.Size {
 	size, err := disk.Total(c.RAMDir)
 	if err != nil {
@@ -31,7 +32,8 @@ func (c *Commands) Files() vm.Size {
 	return vm.Size(size)
 }
 
-// Both are the nodes of the cluster and all guests, for admission.
+// AdmissionState returns the cluster's hosts and all guests, including those being provisioned, as
+// input for admission checks.
 func (c *Commands) Both() admission.Pair {
 	record, _ := c.Members.Current()
 	guests := c.Guests.List()
@@ -39,7 +41,7 @@ func (c *Commands) Both() admission.Pair {
 	for _, m := range record.Members {
 		p.Hosts = append(p.Hosts, c.hostOf(m.Name))
 	}
-	if len(p.Hosts) == 0 { // no cluster
+	if len(p.Hosts) == 0 { // not in a cluster
 		p.Hosts = append(p.Hosts, c.hostOf(c.Node))
 	}
 	for _, g := range guests {
@@ -52,15 +54,15 @@ func (c *Commands) Both() admission.Pair {
 	return p
 }
 
-// admitHere refuses to run a guest that this host has no memory for.
+// admitHere returns an error if this host lacks the memory to run the guest.
 func (c *Commands) admitHere(word string, spec vm.Spec, force bool) (warnings []string, err error) {
 	admitted, err := c.Both().Here(word, spec, force)
 	c.tellForced(spec.Name, admitted)
 	return admitted.Warnings, err
 }
 
-// admitAlone refuses what would make the pair unable to go on with one node. A node without
-// a peer checks its own memory.
+// admitForFailover returns an error if, with this guest, one node could no longer run all protected
+// guests alone. A node without a peer checks only its own memory.
 func (c *Commands) admitAlone(word string, spec vm.Spec, force bool) (warnings []string, err error) {
 	if _, paired := c.Members.Peer(); !paired {
 		return c.admitHere(word, spec, force)
@@ -74,8 +76,8 @@ func (c *Commands) admitAlone(word string, spec vm.Spec, force bool) (warnings [
 	return append(warnings, admitted.Warnings...), err
 }
 
-// admitDisks refuses a new guest whose disks do not fit on this host, or on the peer if
-// they are copied there.
+// admitDisks returns an error if a new guest's disks do not fit on this host, or on the peer if
+// they are replicated.
 func (c *Commands) admitDisks(spec vm.Spec, images vm.Images, force bool) (warnings []string, err error) {
 	if err := images.Possible(spec, filepath.Join(c.StateDir, "vmctl.db")); err != nil {
 		return nil, specError(err)
@@ -87,7 +89,7 @@ func (c *Commands) admitDisks(spec vm.Spec, images vm.Images, force bool) (warni
 	here, replica := images.Room(spec)
 	needs := []admission.Need{{Room: admission.Room{Node: c.Node, Free: free}, Takes: here}}
 	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
-		if said, heard := c.Exchange.Said(); heard != 0 && said.Grows { // an older agent may not say what it has
+		if said, heard := c.Exchange.Said(); heard != 0 && said.Grows { // older agents may not advertise free space
 			needs = append(needs, admission.Need{Room: admission.Room{Node: other.Name, Free: said.Room}, Takes: replica})
 		}
 	}
@@ -96,7 +98,7 @@ func (c *Commands) admitDisks(spec vm.Spec, images vm.Images, force bool) (warni
 	return admitted.Warnings, err
 }
 
-// tellForced records what only the user's force has let pass.
+// recordForced logs an event for each admission check that passed only because of --force.
 func (c *Commands) tellForced(guest string, admitted admission.Admitted) {
 	for _, text := range admitted.Forced {
 		c.Journal.Record(events.Warning, "overcommitted", guest, text+"; the user gave --force")
@@ -107,8 +109,8 @@ func isMember(clusterInfo cluster.Cluster, node string) bool {
 	return slices.ContainsFunc(clusterInfo.Members, func(m cluster.Member) bool { return m.Name == node })
 }
 
-// checkPlace refuses an order of starts and a home that cannot be, which only
-// the cluster knows. before is the spec that is replaced, or nil.
+// checkClusterConstraints validates the parts of a spec that depend on the cluster: peer support,
+// start order and home node. before is the spec being replaced, or nil.
 func (c *Commands) checkPlace(word string, spec vm.Spec, before *vm.Spec) error {
 	if said, heard := c.Exchange.Said(); heard != 0 && !said.Holds && spec.Protection.Level == vm.ProtectFT {
 		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", word, spec.Name).

@@ -22,7 +22,8 @@ func (c *Commands) Change(ctx context.Context, name string, change []byte, force
 	})
 }
 
-// Refit changes a guest as wish says, which is called when nobody else can.
+// Reconfigure applies the change that plan returns. plan is called with the guest's operation lock
+// held.
 func (b Beside) Refit(ctx context.Context, name string, force bool, wish func(*guest.Guest) (Refit, error)) (api.VM, error) {
 	c := b.Commands
 	g, err := c.ownGuest(name)
@@ -77,7 +78,7 @@ func (b Beside) Refit(ctx context.Context, name string, force bool, wish func(*g
 			return api.VM{}, err
 		}
 	}
-	if spec.Protection.Level != vm.ProtectNone { // what was answered holds on the peer, too
+	if spec.Protection.Level != vm.ProtectNone { // the peer must know before we reply
 		if err := c.compareNow(ctx); err != nil {
 			g.Log.Info("the peer will learn of the change later", "reason", err)
 		}
@@ -89,7 +90,7 @@ func (b Beside) Refit(ctx context.Context, name string, force bool, wish func(*g
 	return v, nil
 }
 
-// store has the guest be as a spec says.
+// applySpec applies a new spec to the guest and stores it.
 func (b Beside) store(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
 	if err := g.LoadCDs(ctx, spec); err != nil {
 		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, b.Node, err)
@@ -107,11 +108,12 @@ func (b Beside) store(ctx context.Context, g *guest.Guest, old, spec vm.Spec) er
 	}
 	return g.Write(func(r *records.Guest) {
 		r.Spec = spec
-		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // else the peer deletes its new replica
+		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // otherwise the peer deletes its new replica
 	})
 }
 
-// changed is the guest's spec with a change, if it may be made now.
+// validateChange returns the changed spec with defaults applied, or an error if the change is not
+// allowed now.
 func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, wanted Refit) (_ vm.Spec, warnings []string, _ error) {
 	spec := wanted.Spec
 	if spec.Name != old.Name || spec.UUID != old.UUID {
@@ -123,7 +125,7 @@ func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, wan
 		spec = spec.Tailored(host)
 	}
 	if spec.Protection.Level == vm.ProtectFT && old.Protection.Level != vm.ProtectFT && old.UsesVhost() {
-		spec.Vhost = nil // the guest got it unasked, and ft rules it out
+		spec.Vhost = nil // vhost was a default, and ft excludes it
 	}
 	spec.CloudInit = spec.CloudInit.After(old.CloudInit)
 	if err := spec.ValidateChange(old, host); err != nil {
@@ -155,7 +157,7 @@ func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, wan
 		}
 	}
 	if spec.Recovery.Home == "" {
-		spec.Recovery.Home = c.Node // from before homes were kept
+		spec.Recovery.Home = c.Node // the spec predates home nodes
 	}
 	if err := c.checkPlace("change", spec, &old); err != nil {
 		return spec, nil, err

@@ -40,7 +40,7 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if err != nil {
 		return api.Cluster{}, err
 	}
-	ctx = context.WithoutCancel(ctx) // this node is a member now, whoever still waits
+	ctx = context.WithoutCancel(ctx) // already a member: finish even if the client left
 	if err := c.joinAnew(ctx); err != nil {
 		return api.Cluster{}, err
 	}
@@ -53,7 +53,7 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	return c.Cluster(ctx)
 }
 
-// enter makes this node a member, with the cluster's users, tokens and services in place of its own.
+// enter makes this node a member and replaces its users, tokens and services with the cluster's.
 func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.Mode, err error) {
 	defer c.Exchange.Hold()()
 	if mode, err = c.Members.Join(ctx, addr, token); err != nil {
@@ -66,8 +66,8 @@ func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.Mode, 
 	return mode, err
 }
 
-// meet finds the peer at another address: when both hosts have got new ones, neither can
-// tell the other.
+// reconnect finds the peer at a new address. It is needed when both hosts have changed address, so
+// that neither can notify the other.
 func (c *Cluster) meet(ctx context.Context, addr string) (api.Cluster, error) {
 	if err := c.Members.Meet(ctx, addr); err != nil {
 		return api.Cluster{}, err
@@ -77,12 +77,13 @@ func (c *Cluster) meet(ctx context.Context, addr string) (api.Cluster, error) {
 	return c.Cluster(ctx)
 }
 
-// joinBits is how many starts of an agent are told apart between two joins.
+// joinBits is the number of low bits of an incarnation number that count agent starts between two
+// joins.
 const joinBits = 32
 
-// joinAnew makes the lease core that of a later incarnation than any that a node of
-// this name was in the cluster: peer and witness take the words of an earlier one for
-// old, and one that replaces a lost host counts its starts from one.
+// newIncarnation restarts the lease core with an incarnation higher than any that a node of this
+// name has had in the cluster. The peer and the witness discard messages from lower incarnations,
+// and a replacement host would otherwise count its starts from one.
 func (c *Cluster) joinAnew(ctx context.Context) error {
 	record, _ := c.Members.Current()
 	var failed error
@@ -95,8 +96,8 @@ func (c *Cluster) joinAnew(ctx context.Context) error {
 	return errors.Join(err, failed)
 }
 
-// coreAnew puts another lease core in the place of the one there is. The decider has
-// to be held.
+// reloadCore replaces the lease core with one loaded from the store. It must be called inside
+// Core.Inspect.
 func (c *Cluster) coreAnew() error {
 	if err := c.LoadCore(); err != nil {
 		return err
@@ -106,12 +107,12 @@ func (c *Cluster) coreAnew() error {
 	return nil
 }
 
-// joinBound is how long a join waits until the peer is heard and has said what it has
-// and what the third vote is.
+// joinTimeout is how long a join waits for the peer to advertise its capacity and the tiebreaker
+// mode.
 const joinBound = 3 * time.Second
 
-// awaitPeer lets who has just joined see the peer, and the third vote, as they will be
-// in a moment. A peer that is heard by an acknowledgement alone has not said the latter.
+// awaitPeer waits until the peer and the tiebreaker mode are known, so that the reply to a join
+// shows them. A reachable peer is not enough: an acknowledgement does not carry the mode.
 func (c *Cluster) awaitPeer(ctx context.Context, mode ha.Mode) {
 	ctx, cancel := context.WithTimeout(ctx, joinBound)
 	defer cancel()
@@ -129,7 +130,7 @@ func (c *Cluster) awaitPeer(ctx context.Context, mode ha.Mode) {
 	}
 }
 
-// mode is the third vote that the lease core knows of; empty: it does not answer.
+// mode returns the lease core's tiebreaker mode, or "" if the core does not respond.
 func (c *Cluster) mode(ctx context.Context) (mode ha.Mode) {
 	if c.Core.Inspect(ctx, func(c *ha.Core) { mode = c.Status().Cluster.Mode }) != nil {
 		return ""
@@ -137,7 +138,7 @@ func (c *Cluster) mode(ctx context.Context) (mode ha.Mode) {
 	return mode
 }
 
-// ServeJoin takes a node into the cluster.
+// ServeJoin handles another node's request to join the cluster.
 func (c *Cluster) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
 	var request transport.JoinRequest
 	err := transport.Answer(conn, &request, func() (any, error) {
@@ -155,11 +156,11 @@ func (c *Cluster) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) 
 	c.Exchange.Soon()
 }
 
-// pair tells the lease core of both nodes. A configuration of theirs that is
-// newer, with a witness in it, comes with the first heartbeat.
+// configureMembers passes both node names to the lease core. If the cluster has a newer
+// configuration, such as one with a witness, it arrives with the first heartbeat.
 func (c *Cluster) pair(ctx context.Context) error {
 	record, _ := c.Members.Current()
-	if other, ok := c.Members.Peer(); ok { // what an earlier node of that name said is over
+	if other, ok := c.Members.Peer(); ok { // discard state from an earlier node of that name
 		if err := c.Peer.Forget(other.Name); err != nil {
 			return err
 		}
@@ -172,8 +173,8 @@ func (c *Cluster) pair(ctx context.Context) error {
 	return c.configure(ctx, func(c *ha.Cluster) { c.Nodes = nodes })
 }
 
-// doubtReplicas has nobody count on the replicas of guests that are off: the other node
-// may be another host than it was. Those of guests that run are compared by its identity.
+// invalidateStoppedReplicas stops trusting the replicas of stopped guests, because the peer may now
+// be a different host. Replicas of running guests are checked by their identity instead.
 func (c *Cluster) doubtReplicas() {
 	for _, g := range c.Guests.List() {
 		if now := g.Now(); now.Mine() && !now.Running() {
@@ -256,7 +257,7 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witnes
 	if err := c.Members.AddWitnesses([]cluster.Witness{told}); err != nil {
 		return api.Witness{}, err
 	}
-	if c.Core.PeerHeard() { // it must know where the witness is before it is told to use it
+	if c.Core.PeerHeard() { // the peer needs the address before using the witness
 		if err := c.Exchange.Now(ctx); err != nil {
 			c.Log.Warn("the peer does not know the witness yet; it will learn of it later", "error", err)
 		}
@@ -288,7 +289,8 @@ func (c *Cluster) RemoveWitness(ctx context.Context) error {
 	return err
 }
 
-// contactOf is when a voter was heard, for people.
+// lastContact reports whether a voter is reachable and how many seconds ago it was last seen, or
+// nil if never.
 func contactOf(core ha.Status, heard ha.Time) (bool, *float64) {
 	if heard == 0 {
 		return false, nil

@@ -11,8 +11,8 @@ import (
 	"vmctl/node/events"
 )
 
-// SetLease implements api.Thirds: it changes how long a lease lasts, and with it how
-// soon a silent node's guests are taken over.
+// SetLease implements api.Thirds. It changes the lease duration, which determines how soon the
+// guests of an unreachable node fail over.
 func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Cluster, error) {
 	if c.Members.Identity() == nil {
 		return api.Cluster{}, cluster.NoCluster("set how long a lease lasts")
@@ -43,8 +43,8 @@ func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Clu
 	return out, err
 }
 
-// watchdogsInTime refuses to shorten leases below what the watchdog of a node needs. A peer that
-// does not answer raises its own alarm later.
+// checkWatchdogMinimum returns an error if the lease would be shortened below what a node's
+// watchdog needs. An unreachable peer is skipped; it raises its own alarm later.
 func (c *Cluster) watchdogsInTime(ctx context.Context, length time.Duration) error {
 	if length >= c.Core.LeaseTime() {
 		return nil
@@ -64,7 +64,8 @@ func (c *Cluster) watchdogsInTime(ctx context.Context, length time.Duration) err
 	return nil
 }
 
-// noWatchdog refuses leases so short that a watchdog would reset a healthy host.
+// requireNoWatchdog returns an error if either node uses a watchdog. It guards leases so short that
+// a watchdog would reset a healthy host.
 func (c *Cluster) noWatchdog(ctx context.Context, length time.Duration) error {
 	devices := map[string]string{c.Node: c.Watchdog(ctx)}
 	if other, paired := c.Members.Peer(); paired {

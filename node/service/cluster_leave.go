@@ -12,9 +12,9 @@ import (
 	"vmctl/vm"
 )
 
-// Leave implements api.Clusters. The other node is not told: it may be gone for
-// good, and that is when a node has to be able to leave. What this node knows of
-// the other's guests is forgotten, for the next cluster has nothing to do with them.
+// Leave implements api.Clusters. The peer is not notified, because leaving must work when the peer
+// is permanently gone. This node forgets the peer's guests, so that they do not appear in the next
+// cluster it joins.
 func (c *Cluster) Leave(ctx context.Context) error {
 	defer c.Hold()()
 	record, id := c.Members.Current()
@@ -42,8 +42,8 @@ func (c *Cluster) Leave(ctx context.Context) error {
 	return nil
 }
 
-// letGo forgets the cluster and the other's guests, which it returns. Nothing is
-// learned of them meanwhile or from then on.
+// forgetCluster forgets the cluster and the peer's guests, and returns those guests. Record
+// exchange is suspended meanwhile, so nothing more is learned about them.
 func (c *Cluster) letGo(ctx context.Context) (theirs []*guest.Guest, err error) {
 	defer c.Exchange.Hold()()
 	for _, g := range c.Guests.List() {
@@ -57,10 +57,9 @@ func (c *Cluster) letGo(ctx context.Context) (theirs []*guest.Guest, err error) 
 	return theirs, c.goAlone(ctx, theirs)
 }
 
-// goAlone makes this node's lease core that of a node alone. A core that knows
-// guests of the other node does not let go of that, so it is made anew without them,
-// as if the agent had been started again: it waits a window before it grants
-// anything, and what is needed of its promises is about guests that need no lease.
+// becomeStandalone reconfigures the lease core for a single node. A core cannot drop guests that
+// the peer owns, so it is reloaded without them, as after an agent restart. That is safe: the new
+// core waits one window before granting anything, and the remaining guests need no lease.
 func (c *Cluster) goAlone(ctx context.Context, theirs []*guest.Guest) error {
 	var failed error
 	err := c.Core.Inspect(ctx, func(core *ha.Core) {
@@ -85,7 +84,7 @@ func ids(guests []*guest.Guest) (list []string) {
 	return list
 }
 
-// mayLeave refuses to leave while a guest is covered by the pair.
+// checkCanLeave returns an error if g is protected, because its protection depends on both nodes.
 func (c *Cluster) mayLeave(g *guest.Guest) error {
 	name, owner := g.Name(), g.OwnerName()
 	switch {

@@ -13,7 +13,8 @@ import (
 	"vmctl/node/lease"
 )
 
-// Cluster is the cluster as one of its nodes has it. Safe for concurrent use.
+// Cluster manages cluster membership and the tiebreaker from one node. It is safe for concurrent
+// use.
 type Cluster struct {
 	Node     string
 	Log      *slog.Logger
@@ -25,24 +26,23 @@ type Cluster struct {
 	Self     *cluster.Self
 	Core     *lease.Decider
 	Guests   *guest.All
-	Fence    *cluster.Device // switches the other node off; nil: this node has none
+	Fence    *cluster.Device // powers off the peer; nil if not configured
 
-	Watchdog func(context.Context) string // the device that may reset this host; empty: none
+	Watchdog func(context.Context) string // returns this host's watchdog device, or ""
 
-	// Hold keeps guests from being made until release is called.
+	// LockAdmission blocks the creation of guests until release is called.
 	Hold func() (release func())
-	// Both are the nodes and what they have to hold.
+	// AdmissionState returns the hosts and the guests that they must be able to run.
 	Both func() admission.Pair
-	// LoadCore makes the lease core of what is stored. It is called from the core's own
-	// goroutine.
+	// LoadCore rebuilds the lease core from the store. It is called on the core's goroutine.
 	LoadCore func() error
-	// Describe returns the status of this node.
+	// NodeStatus returns the status of this node.
 	Describe func() api.Node
-	// PeerClient calls the peer's agent.
+	// PeerClient returns a client for the peer's agent.
 	PeerClient func() *api.Client
 }
 
-// inspect looks at the lease core.
+// coreStatus returns the status of the lease core.
 func (c *Cluster) inspect(ctx context.Context) (core ha.Status, err error) {
 	err = c.Core.Inspect(ctx, func(c *ha.Core) { core = c.Status() })
 	return core, err

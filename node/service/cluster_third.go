@@ -13,18 +13,18 @@ import (
 	"vmctl/node/lease"
 )
 
-// fenceCheckEvery is how often the fencing device is asked whether it would
-// work: a broken one should be known before it is needed.
+// fenceCheckInterval is how often the fencing device is tested, so that a broken device is noticed
+// before it is needed.
 const fenceCheckEvery = 10 * time.Minute
 
-// SwitchOff executes a shot at the peer and tells the core what came of it.
+// FencePeer powers off the peer and reports the result to the lease core.
 func (c *Cluster) SwitchOff(ctx context.Context, order ha.Fence) {
 	result := ha.Fenced{ID: order.ID, Err: "this node has no fencing device in its config file"}
 	if device := c.Fence; device != nil {
 		c.Journal.Record(events.Alarm, "fencing", "", fmt.Sprintf("%s is silent: switching it off with %s", order.Node, device.Agent))
 		err := device.Off(ctx, c.Log)
 		if ctx.Err() != nil {
-			return // the next agent orders its own shot
+			return // the next agent orders its own fence operation
 		}
 		result.OK, result.Err = err == nil, ""
 		if err != nil {
@@ -37,8 +37,8 @@ func (c *Cluster) SwitchOff(ctx context.Context, order ha.Fence) {
 	c.Core.Tell(result)
 }
 
-// CheckFence implements api.Thirds: it asks this node's device for the power of
-// the peer, and changes nothing.
+// CheckFence implements api.Thirds. It queries the peer's power state through this node's fencing
+// device, without changing it.
 func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	check := api.FenceCheck{Node: c.Node}
 	other, _ := c.Members.Peer()
@@ -66,8 +66,8 @@ func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	return check, nil
 }
 
-// WatchFence raises an alarm while the mode is fence and the device here would
-// not work.
+// WatchFence raises an alarm while the mode is fence and this node's fencing device fails its
+// check.
 func (c *Cluster) WatchFence(ctx context.Context) {
 	const kind = "fence-unverified"
 	ticker := time.NewTicker(time.Second)
@@ -104,7 +104,7 @@ func (c *Cluster) WatchFence(ctx context.Context) {
 	}
 }
 
-// SetMode implements api.Thirds: it changes who the third vote is.
+// SetMode implements api.Thirds. It changes the tiebreaker mode.
 func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Cluster, error) {
 	other, paired := c.Members.Peer()
 	mode := ha.Mode(change.Mode)
@@ -149,8 +149,8 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 	return c.Cluster(ctx)
 }
 
-// mayChange refuses to change a third vote while the peer is silent: what it owns
-// could not be taken over any more, and what is owned here not by it.
+// checkTiebreakerChange returns an error if there is a tiebreaker and the peer is unreachable.
+// After a change, neither node could take over the other's guests.
 func (c *Cluster) mayChange(ctx context.Context, what string) error {
 	core, err := c.inspect(ctx)
 	if err != nil {
@@ -164,7 +164,7 @@ func (c *Cluster) mayChange(ctx context.Context, what string) error {
 		WithHint("Wait until its guests are taken over, or bring %s back. If neither is possible, use `vmctl ha promote VM --confirm-peer-off`.", other.Name)
 }
 
-// fencesWork refuses a mode that would fail when it is needed.
+// checkBothFences returns an error unless the fencing devices of both nodes work.
 func (c *Cluster) fencesWork(ctx context.Context, other string) error {
 	if _, err := c.CheckFence(ctx); err != nil {
 		return err

@@ -16,23 +16,23 @@ import (
 	"vmctl/vm/host"
 )
 
-// Commands does them. Safe for concurrent use.
+// Commands implements the API's operations on guests. It is safe for concurrent use.
 type Commands struct {
 	Node     string
 	StateDir string
 	RAMDir   string
-	Host     vm.Host // but for its accelerator
-	// Accel is the accelerator of this host; it waits a while if KVM has not answered yet.
+	Host     vm.Host // without the accelerator; see Accel
+	// Accel returns this host's accelerator. It waits briefly if the KVM probe has not finished.
 	Accel  func(context.Context) host.Result
-	Memory vm.Size // of the host, all of it
+	Memory vm.Size // total host memory
 	Budget *host.Budget
 	Space  *Space
 	Making Guests
-	// Lacks says what this host lacks that a guest needs; see vm.Platform.
+	// CheckHost returns an error if this host lacks something that a guest needs; see vm.Platform.
 	Lacks func(vm.Spec) error
-	// Starts says whether QEMU starts a guest's machine.
+	// StartProbe checks whether QEMU can start a guest's machine configuration.
 	Starts *vm.Starts
-	// KeptPolicy says which disks of a former owner may go.
+	// DivergedPolicy determines when a former owner's diverged disks may be deleted.
 	KeptPolicy replication.KeptPolicy
 
 	DB       *store.DB
@@ -46,30 +46,31 @@ type Commands struct {
 	Planner  *guest.PlannerPlanner
 	Guests   *guest.All
 
-	// Cluster says who is in the cluster.
+	// Cluster reports the cluster's members.
 	Cluster interface {
 		Cluster(ctx context.Context) (api.Cluster, error)
 	}
-	// Backup is what is known of the backups of a guest; nil: it has none.
+	// Backup returns the backup status of a guest, or nil if it has no backups.
 	Backup func(uuid string) *api.GuestBackup
-	// Describe says what there is to know of this node.
+	// NodeStatus returns the status of this node.
 	Describe func() api.Node
-	// PeerClient calls the peer's agent.
+	// PeerClient returns a client for the peer's agent.
 	PeerClient func() *api.Client
 
-	admits sync.Mutex // one guest is admitted at a time
-	starts sync.Mutex // held from a guest's memory check until it counts as wanted
+	admits sync.Mutex // serializes the admission of new guests
+	starts sync.Mutex // held from a guest's memory check until it is marked as wanted
 }
 
-// Hold keeps guests from being admitted, and from becoming known, until release is called. The
-// disks of some may be made meanwhile.
+// LockAdmission blocks the admission and registration of guests until release is called. Guests
+// that were already admitted continue to create their disks.
 func (c *Commands) Hold() (release func()) {
 	c.admits.Lock()
 	return c.admits.Unlock
 }
 
-// hostFor is this host as a guest is made for it. tell says what its user has to know of
-// that, once the guest is made.
+// hostFor returns the host description for which a guest is configured. Call warnNoKVM once the
+// guest exists: it logs an event if the guest got emulation only because KVM is currently
+// unavailable.
 func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, tell func()) {
 	host, slow := c.Host, ""
 	tell = func() {
@@ -84,7 +85,7 @@ func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, tel
 	host.Accel = found.Accel
 	switch {
 	case found.Pending && spec.Accel == vm.AccelKVM:
-		host.Accel = vm.AccelKVM // its user's word, against which nothing is known
+		host.Accel = vm.AccelKVM // trust the user while the probe is pending
 	case found.Passing && spec.Accel != vm.AccelKVM:
 		slow = spec.Name + " is made to run by emulation, slowly, because KVM runs no guests here at present (" + found.Reason + "); " +
 			"once it does, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"
@@ -95,7 +96,7 @@ func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, tel
 	return host, tell
 }
 
-// withPeer adds what is known of the other host, which a guest's hardware must fit too.
+// withPeer adds the peer's QEMU capabilities, because a guest's hardware must suit both hosts.
 func (c *Commands) withPeer(host vm.Host) vm.Host {
 	if _, host.Paired = c.Members.Peer(); host.Paired {
 		said, _ := c.Exchange.Said()

@@ -24,13 +24,14 @@ func (c *Commands) Create(ctx context.Context, spec vm.Spec, force bool) (api.VM
 	return Beside{c}.CreateNew(ctx, spec, force, nil)
 }
 
-// creation is how a guest is created.
+// createOptions controls how a guest is created.
 type creation struct {
-	fresh bool // it has never had hardware
+	fresh bool // not a clone or restore, so hardware may be chosen
 	force bool
 }
 
-// complete returns a valid spec with its defaults, and what the user should know about them.
+// complete applies defaults to a spec and validates it. It also returns warnings about those
+// defaults.
 func (how creation) complete(asked vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, err error) {
 	if spec = asked.Defaults(host); how.fresh {
 		spec = spec.Tailored(host).Accelerated(asked, host)
@@ -41,7 +42,7 @@ func (how creation) complete(asked vm.Spec, host vm.Host) (spec vm.Spec, warning
 	switch err := spec.CheckCPULevel(host); {
 	case err != nil && how.fresh:
 		return spec, nil, err
-	case err != nil: // a backup must come back on whatever host is left
+	case err != nil: // a backup must be restorable on any remaining host
 		warnings = append(warnings, events.OneLine(err.Error())+". The guest boots without these features")
 	}
 	asked.Accel = spec.Accel
@@ -51,7 +52,8 @@ func (how creation) complete(asked vm.Spec, host vm.Host) (spec vm.Spec, warning
 	return spec, warnings, nil
 }
 
-// create is Create. fill, if not nil, writes to the disks of the guest before there is one.
+// create implements Create. If fill is not nil, it is called to write the disks before the guest is
+// registered.
 func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill func(context.Context, vm.Layout) error) (api.VM, error) {
 	force := how.force
 	if err := c.refusesGuests("create", spec.Name); err != nil {
@@ -82,11 +84,11 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill f
 	}
 	release := c.Hold()
 	defer func() { release() }()
-	if err := c.refusesGuests("create", spec.Name); err != nil { // it may have changed meanwhile
+	if err := c.refusesGuests("create", spec.Name); err != nil { // the node's state may have changed meanwhile
 		return api.VM{}, err
 	}
 	if c.Core.PeerHeard() {
-		// The peer may know a guest of this name that we do not know yet.
+		// The peer may have a guest of this name that this node has not learned of yet.
 		if err := c.Exchange.Now(ctx); err != nil {
 			c.Log.Info("cannot exchange the list of guests with the peer before a guest is created", "error", err)
 		}
@@ -128,17 +130,17 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill f
 	}
 	g := c.Guests.New(spec)
 	if former > 0 {
-		g = c.Guests.Again(spec, former+2) // the next one may be the peer's
+		g = c.Guests.Again(spec, former+2) // the peer may have used former+1
 	}
 	here, _ := images.Room(spec)
 	defer c.Space.Hold(c.StateDir, here.Now, func() int64 { return TakenIn(g.Layout.Part()) })()
-	if short := c.Space.Short(); short > 0 && here.Now > 0 && !force { // a guest has been promised it since
+	if short := c.Space.Short(); short > 0 && here.Now > 0 && !force { // space was reserved for another guest meanwhile
 		return api.VM{}, api.Errorf(api.Unsafe, "create %s: its disks take %v at once, and node %s has promised its room to guests that are being moved there: it lacks %v",
 			spec.Name, vm.Size(here.Now), c.Node, vm.Size(short)).WithHint("Try again when they are there.")
 	}
 	files := append(c.Guests.UsedDisks(""), c.Making.Files()...)
 	made := c.Making.Begin(spec, vm.Files(spec, g.Layout, false))
-	release() // its disks may take hours
+	release() // creating the disks may take hours
 	err = vm.Create(ctx, spec, g.Layout, c.Host, images, files, fill)
 	release = c.Hold()
 	made()
@@ -151,7 +153,7 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill f
 	if err := g.Label((&Register{Commands: c}).whose()); err != nil {
 		return api.VM{}, errors.Join(err, vm.Remove(g.Layout))
 	}
-	// A client that leaves now leaves a whole guest behind, not half of one.
+	// Finish even if the client disconnects, so that no half-created guest remains.
 	if err := c.register(context.WithoutCancel(ctx), g); err != nil {
 		return api.VM{}, err
 	}
@@ -172,8 +174,8 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill f
 	return v, nil
 }
 
-// awaitPeerCPU gives a peer that has just started the time to probe its CPU, so that a new guest's
-// hardware does not depend on who was quicker.
+// awaitPeerCPU gives a peer that has just started time to probe its CPU, so that a new guest's
+// hardware does not depend on a race.
 func (c *Commands) awaitPeerCPU(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -191,8 +193,8 @@ func (c *Commands) awaitPeerCPU(ctx context.Context) {
 	}
 }
 
-// peerLacks says why the peer could not take a protected guest over that it was just told of;
-// empty: it could.
+// peerPrerequisiteWarning returns why the peer could not run a protected guest that it has just
+// learned of, or "" if it could.
 func peerLacks(c *Commands, g *guest.Guest) string {
 	other, _ := c.Members.Peer()
 	said, _ := c.Exchange.Said()
@@ -202,9 +204,9 @@ func peerLacks(c *Commands, g *guest.Guest) string {
 	return ""
 }
 
-// admit refuses a new guest that does not fit the pair.
+// admit runs the capacity and MAC address checks for a new guest.
 func (c *Commands) admit(spec vm.Spec, images vm.Images, force bool) (warnings []string, err error) {
-	if spec.Protection.Level != vm.ProtectNone { // others are asked about when they start
+	if spec.Protection.Level != vm.ProtectNone { // unprotected guests are checked when they start
 		if warnings, err = c.admitAlone("create", spec, force); err != nil {
 			return nil, err
 		}
@@ -221,9 +223,8 @@ func (c *Commands) admit(spec vm.Spec, images vm.Images, force bool) (warnings [
 	return slices.Concat(images.Warnings(spec), warnings, addresses.Warnings, disks), err
 }
 
-// contest finds out whether the peer made a guest of the same name in the same
-// moment: both nodes give way to the lower UUID, before either has started its
-// guest for the user.
+// resolveNameConflict checks whether the peer created a guest with the same name at the same time.
+// Both nodes keep the guest with the lower UUID, and do so before either guest is started.
 func (c *Commands) contest(ctx context.Context, g *guest.Guest) error {
 	if !c.Core.PeerHeard() {
 		c.Exchange.Soon()
@@ -245,11 +246,11 @@ func (c *Commands) contest(ctx context.Context, g *guest.Guest) error {
 	return nil
 }
 
-// register stores a new guest and makes this node its owner. On failure
-// nothing of the guest is left.
+// register stores a new guest and makes this node its owner. On failure it removes the guest
+// completely.
 func (c *Commands) register(ctx context.Context, g *guest.Guest) error {
 	record := g.Now().Record
-	var former *records.Guest // a removed one that had the UUID
+	var former *records.Guest // a removed guest with the same UUID
 	err := c.DB.Update(func(tx *store.Tx) error {
 		for row, err := range records.Guests.Prefix(tx, "") {
 			if err == nil && !row.Value.Removed && row.Value.Spec.Name == record.Spec.Name {
@@ -281,7 +282,7 @@ func (c *Commands) register(ctx context.Context, g *guest.Guest) error {
 	g.Forget()
 	<-g.Cleaned()
 	return errors.Join(err, c.DB.Update(func(tx *store.Tx) error {
-		if former != nil { // the other node may not know yet that it is removed
+		if former != nil { // the peer may not know of the removal yet
 			_, err := records.Guests.Put(tx, g.ID, *former)
 			return err
 		}
@@ -289,7 +290,7 @@ func (c *Commands) register(ctx context.Context, g *guest.Guest) error {
 	}))
 }
 
-// specError gives vm's errors the codes users see.
+// specError maps errors of package vm to API error codes.
 func specError(err error) error {
 	if errors.Is(err, disk.ErrTooLarge) {
 		return api.Errorf(api.Usage, "%v", err).WithHint("Make the disk smaller, or put the agent's --state-dir on a file system that allows larger files: ext4 up to 16 TiB, XFS and btrfs up to 8 EiB.")
@@ -310,7 +311,7 @@ func specError(err error) error {
 	return err
 }
 
-// ownGuest finds a guest that this node owns.
+// ownGuest returns the named guest, or an error if this node does not own it.
 func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
 	g, err := c.Guests.Named(name)
 	if err != nil {
@@ -326,7 +327,8 @@ func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
 	return g, nil
 }
 
-// refusesGuests is why no guest is made or started here by hand.
+// refuseIfUnavailable returns an error if this node is shutting down or in maintenance, when users
+// may not create or start guests on it.
 func (c *Commands) refusesGuests(verb, name string) error {
 	switch record := c.Self.Current(); {
 	case record.Down:

@@ -18,14 +18,14 @@ import (
 	"vmctl/vm/disk"
 )
 
-// tellEvery is the least time between two words about how far a move is.
+// relocationProgressInterval is the minimum time between two progress reports of a disk relocation.
 const tellEvery = 200 * time.Millisecond
 
-// DiskMover moves guests' disks to other directories of this host.
+// DiskMover relocates guest disks to other directories on this host.
 type DiskMover struct{ Commands *Commands }
 
-// MoveDisk implements api.DiskMover. The guest is not held for it: its user may stop it,
-// or start it, while a disk is on its way.
+// MoveDisk implements api.DiskMover. The guest is not locked during the copy, so the user may stop
+// or start it meanwhile.
 func (d *DiskMover) MoveDisk(ctx context.Context, name, diskName string, options api.DiskMoveOptions, tell func(api.DiskMove)) (api.DiskMove, error) {
 	c := d.Commands
 	g, err := c.ownGuest(name)
@@ -44,7 +44,7 @@ func (d *DiskMover) MoveDisk(ctx context.Context, name, diskName string, options
 	return said, moveError(g.Name(), diskName, err)
 }
 
-// carryOut makes a move that was planned.
+// execute performs a planned relocation.
 func (d *DiskMover) carryOut(ctx context.Context, g *guest.Guest, said api.DiskMove, move replication.Relocation, tell func(api.DiskMove)) (_ api.DiskMove, err error) {
 	c := d.Commands
 	defer c.Space.Hold(filepath.Dir(move.To.Path), move.Need, func() int64 {
@@ -81,7 +81,7 @@ func (d *DiskMover) carryOut(ctx context.Context, g *guest.Guest, said api.DiskM
 		said.Warnings = append(said.Warnings, retainOutdated(move.To.Path))
 	}
 	text := fmt.Sprintf("disk %s of %s is in %s now; before it was in %s", said.Disk, g.Name(), said.To, said.From)
-	if move.Return { // maybe nobody waits for the answer
+	if move.Return { // there may be no client to show the warnings
 		text = strings.Join(append([]string{text}, said.Warnings...), "; ")
 	}
 	c.Journal.Record(events.Info, "disk-moved", g.Name(), text)
@@ -89,7 +89,7 @@ func (d *DiskMover) carryOut(ctx context.Context, g *guest.Guest, said api.DiskM
 	return said, nil
 }
 
-// moveError says what was attempted, and that it has changed nothing.
+// relocationError adds the attempted operation to err, with a hint that the disk was not moved.
 func moveError(name, diskName string, err error) error {
 	var said *api.Error
 	if err == nil || errors.As(err, &said) {
@@ -98,7 +98,7 @@ func moveError(name, diskName string, err error) error {
 	return api.Errorf(api.Failed, "move disk %s of %s: %v", diskName, name, err).WithHint("The disk is where it was. See `vmctl vm show %s`.", name)
 }
 
-// plan finds all that would keep a disk from being moved, and where it goes.
+// plan validates a relocation and determines the destination file.
 func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions) (said api.DiskMove, move replication.Relocation, err error) {
 	c := d.Commands
 	awaitMoved(ctx, g, c.Node)
@@ -144,7 +144,7 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 		file = what.Name
 	}
 	move.To = vm.DiskFile{Path: vm.NewDiskPath(dir, file, format), Format: format}
-	if move.To.Path == what.Path { // the user's file was deleted; its name is not for a file of vmctl
+	if move.To.Path == what.Path { // the user deleted this file; do not reuse its name
 		move.To.Path = vm.NewDiskPath(dir, file+"-moved", format)
 	}
 	said.To = move.To.Path
@@ -155,7 +155,8 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 	return said, move, err
 }
 
-// admit completes a move with its sizes, and refuses it if its file system is unfit.
+// admit fills in the sizes of a relocation. It returns an error if the destination file system is
+// too small or is a tmpfs.
 func (d *DiskMover) admit(ctx context.Context, g *guest.Guest, said *api.DiskMove, move *replication.Relocation, force bool) error {
 	c, spec, dir := d.Commands, g.Spec(), filepath.Dir(disk.Target(move.To.Path))
 	sizes, err := g.Protect.Sizes(ctx)
@@ -184,8 +185,8 @@ func (d *DiskMover) admit(ctx context.Context, g *guest.Guest, said *api.DiskMov
 	return err
 }
 
-// directory is where a disk of the guest is to go. The directories of other guests
-// are deleted with them.
+// directory resolves and validates the destination directory. Directories of other guests are
+// rejected, because they are deleted with those guests.
 func (d *DiskMover) directory(g *guest.Guest, dir string) (string, error) {
 	if dir == api.DefaultDirectory {
 		return g.Layout.Disks(), nil
@@ -216,7 +217,8 @@ func sameDirectory(a, b string) bool {
 	return err == nil && failed == nil && os.SameFile(one, other)
 }
 
-// refuseMoving refuses what cannot be done while a disk of the guest is being moved.
+// refuseIfDisksBusy cancels a background relocation, and returns an error if another operation is
+// still using the guest's disks.
 func refuseMoving(verb string, g *guest.Guest) error {
 	if g.Protect.Moves.Preempt(); !g.Protect.Moves.UnderWay() {
 		return nil

@@ -1,51 +1,32 @@
-// Package service does what users ask of guests: create, start, stop, change, resize,
-// remove and look at them. It is the API's side of the agent.
+// Package service implements the guest and cluster operations behind the agent's API.
 //
-// It only asks: guests are started by their own goroutines, when the lease core and the
-// planner allow it.
+// # Guests
 //
-// # Cluster (files cluster*.go)
+// Commands creates, starts, stops, changes, resizes, removes and describes guests. It only records
+// the desired state and waits: each guest is started by its own goroutine, once the lease core and
+// the planner allow it. InternalAPI exposes the same operations to package backup.
 //
-// This part does what users ask of the cluster: make it, join and leave it, and
-// say who has the third vote.
+// Migrator runs live and offline migrations, DiskMover relocates disks within a host, and Hardware
+// adds and removes disks and NICs. Creating disks can take hours and other commands run meanwhile,
+// so PendingGuests tracks the guests being provisioned and DiskSpace reserves space for them.
 //
-// Invariants:
-//   - what a node tells its lease core of the cluster is on record first;
-//   - the third vote is not changed while the peer is silent: it decides about guests.
+// # Cluster
 //
-// # Doing (files doing*.go)
+// Cluster creates, joins and leaves the cluster and configures its tiebreaker: a witness, fencing
+// or bias. Two invariants hold:
+//   - A node stores a membership change before passing it to its lease core.
+//   - The tiebreaker is not changed while the peer is unreachable, because it still has to decide
+//     where guests may run.
 //
-// This part says what a guest does on this host, as far as its guard and its QEMU
-// answer.
+// # Load balancing
 //
-// # Making (files making*.go)
+// Balancer collects the load data for ha/scheduler and migrates the guest that the scheduler picks.
+// Only the node whose name sorts first does so. Both nodes run the load-balanced services.
 //
-// This part knows what is being made on this host while other commands go on: guests
-// whose disks may take hours to copy, and the room that they need.
+// # Monitoring
 //
-// # Standing (files standing*.go)
-//
-// This part gathers the alarms of both nodes: all is well only if neither has one.
-//
-// # Outlook (files outlook*.go)
-//
-// This part answers "what if I pull this plug?" by asking the lease cores that would be left.
-//
-// # Measures (files measures*.go)
-//
-// This part says what this node and its guests have taken, and how they are, for
-// whoever watches them: it asks nobody but this host.
-//
-// # Hardware (files hardware*.go)
-//
-// This part adds disks and cards to guests, removes them, and tunes guests from inside.
-//
-// # Images (files images*.go)
-//
-// This part is what users ask of images that the node has fetched from the network.
-//
-// # Balancing (files balancing*.go)
-//
-// This part finds the facts that ha/balance decides on, and moves the guest that it names. Of
-// the two nodes only the first by name does that. It also keeps services, on both.
+// Monitor reports the status and resource usage of this host and its guests from local data. Alarms
+// collects the alarms of both nodes, because the cluster is healthy only if neither has any.
+// Forecaster predicts the effect of losing a node or the witness by querying the lease cores that
+// would survive.
 package service

@@ -11,31 +11,33 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Bound bounds a look at a guest: a frozen one does not answer at all.
+// stateQueryTimeout limits a query of a guest's run state. A frozen QEMU never responds.
 const Bound = time.Second
 
-// Unleased is why a guest is frozen.
+// reasonNoLease explains why a guest is frozen.
 const Unleased = "its lease has ended: neither the peer nor the witness confirms that this node may run it"
 
-// Running is the QEMU of a guest, as far as it says what the guest does.
+// runStater is the part of a running QEMU that reports the guest's run state.
 type Running interface {
 	RunState(ctx context.Context) (vm.RunState, error)
 	Exclusive(ctx context.Context, f func(context.Context) error) error
 }
 
-// Guard is that of a guest.
+// guardClient queries the guard of a guest.
 type Guard interface {
 	PID() int
 	Status(ctx context.Context) (guard.Status, error)
 }
 
-// Look is a way to fill in what a guest does.
+// stateQuery fills in the run state of v.
 type Look func(ctx context.Context, m *state.Machine, v *api.VM)
 
-// Ask is the Look that asks guard and QEMU.
+// queryState is a stateQuery that always asks the guard and QEMU.
 func Ask(ctx context.Context, m *state.Machine, v *api.VM) { View(ctx, m.Guard(), m, v) }
 
-// Glance is the Look that does not, where the guest is known to run. v has its lease: without one it is frozen.
+// queryStateCached is a stateQuery that skips the query if the guest was recently seen running.
+// v.Lease must already be filled in: a guest without a lease is frozen, so the cache does not
+// apply.
 func Glance(ctx context.Context, m *state.Machine, v *api.VM) {
 	asked := time.Now()
 	if leased := v.Lease != nil && (!v.Lease.Required || v.Lease.RemainingSeconds > 0); leased && m.Lately.Runs(asked) {
@@ -47,8 +49,8 @@ func Glance(ctx context.Context, m *state.Machine, v *api.VM) {
 	}
 }
 
-// View fills in what a guest does, and what is wrong with that. A guard that hangs, or that
-// somebody has stopped, leaves time to ask QEMU.
+// fillRunState sets the run state of v and the reason for any problem. The guard gets only half of
+// the timeout, so QEMU is still queried if the guard is hung or stopped.
 func View(ctx context.Context, leash Guard, m Running, v *api.VM) {
 	half, cancel := context.WithTimeout(ctx, Bound/2)
 	defer cancel()
@@ -72,7 +74,7 @@ func View(ctx context.Context, leash Guard, m Running, v *api.VM) {
 	}
 }
 
-// IsFrozen says whether the guard has frozen a guest.
+// isFrozenByGuard reports whether the guard has frozen its guest.
 func IsFrozen(ctx context.Context, leash Guard) bool {
 	ctx, cancel := context.WithTimeout(ctx, Bound)
 	defer cancel()
@@ -80,8 +82,8 @@ func IsFrozen(ctx context.Context, leash Guard) bool {
 	return err == nil && status.Frozen
 }
 
-// Of is what a guest does. One that stands still for a checkpoint is to its user what it is
-// afterwards: running. After an error it may be known all the same.
+// effectiveRunState returns the run state as users see it: a guest that is paused only for a
+// checkpoint counts as running. The returned state may be valid even with an error.
 func Of(ctx context.Context, m Running) (does vm.RunState, err error) {
 	if does, err = m.RunState(ctx); err != nil || does != vm.StatePaused {
 		return does, err

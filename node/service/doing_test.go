@@ -11,9 +11,9 @@ import (
 	"vmctl/vm/guard"
 )
 
-// checkpointed is a guest that stands still whenever nobody else keeps its checkpoint away.
+// checkpointingQEMU is a guest that is always paused for a checkpoint, except inside Exclusive.
 type checkpointed struct {
-	says vm.RunState // in between
+	says vm.RunState // between checkpoints
 	held bool
 }
 
@@ -30,8 +30,8 @@ func (c *checkpointed) Exclusive(ctx context.Context, f func(context.Context) er
 	return f(ctx)
 }
 
-// TestDoingAmidACheckpoint: a guest that stands still for one is not paused. To be moved, it
-// would be copied as if it changed nothing.
+// TestRunStateDuringCheckpoint checks that a guest paused for a checkpoint is not reported as
+// paused. A migration would otherwise copy it as if it dirtied no memory.
 func TestDoingAmidACheckpoint(t *testing.T) {
 	for _, says := range []vm.RunState{vm.StateRunning, vm.StatePaused} {
 		if state, err := Of(t.Context(), &checkpointed{says: says}); state != says || err != nil {
@@ -40,7 +40,7 @@ func TestDoingAmidACheckpoint(t *testing.T) {
 	}
 }
 
-// stopped is a guard that somebody has stopped.
+// hungGuard is a guard whose process has been stopped.
 type stopped struct{}
 
 func (stopped) PID() int { return 1 }
@@ -50,7 +50,7 @@ func (stopped) Status(ctx context.Context) (guard.Status, error) {
 	return guard.Status{}, ctx.Err()
 }
 
-// mute is a QEMU that does not answer.
+// hungQEMU is a QEMU that does not respond.
 type mute struct{ checkpointed }
 
 func (mute) RunState(ctx context.Context) (vm.RunState, error) {
@@ -58,8 +58,8 @@ func (mute) RunState(ctx context.Context) (vm.RunState, error) {
 	return "", ctx.Err()
 }
 
-// TestViewOfAStoppedGuard: it does not hide what the guest does, and is told of itself: a guest is not
-// to be killed for it.
+// TestRunStateWithHungGuard checks that a hung guard does not hide the guest's run state. The
+// reason must name the guard, so that the user does not kill a healthy guest.
 func TestViewOfAStoppedGuard(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for want, m := range map[string]Running{string(vm.StateRunning): &checkpointed{says: vm.StateRunning}, api.StateUnknown: &mute{}} {

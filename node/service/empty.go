@@ -12,12 +12,12 @@ import (
 	"vmctl/vm"
 )
 
-// emptyOptions are those of `vmctl migrate` without flags. Check fills in the rest.
+// drainOptions are the defaults of `vmctl migrate`. Their Check method fills in the rest.
 var emptyOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 
-// Empty moves a guest away because this node is emptied: it keeps its home, and whoever
-// empties the node waits for all of them at the end. A move that is under way is waited
-// for.
+// Evacuate migrates a guest away because this node is being drained. The guest keeps its home node.
+// Evacuate first waits for any migration in progress, but not for the guest to run on the peer: the
+// caller waits for all guests at the end.
 func (m *Migration) Empty(ctx context.Context, g *guest.Guest, tell func(api.Migration)) error {
 	for m.isMoving(g.ID) {
 		if task.Pause(ctx, moveLook); ctx.Err() != nil {
@@ -34,13 +34,15 @@ func (m *Migration) Empty(ctx context.Context, g *guest.Guest, tell func(api.Mig
 	return errors.New(reasonOf(g.Name(), m.Commands.Node, err))
 }
 
-// reasonOf is why a guest was not moved, for a list of guests that stay on a node.
+// migrationFailureReason reduces a migration error to its cause, for the list of guests that stay
+// on a node.
 func reasonOf(name, node string, err error) string {
 	text := strings.TrimPrefix(api.AsError(err).Message, "migrate "+name+": ")
 	return strings.Join(strings.Fields(strings.TrimPrefix(text, "it stays on node "+node+": ")), " ")
 }
 
-// Covered says whether the guest's user has it protected, also while it is moved.
+// IsProtected reports whether the user has configured protection for the guest. It ignores the
+// temporary level used during a migration.
 func Covered(g *guest.Guest) bool {
 	record := g.Now().Record
 	if record.Move != nil {
@@ -49,14 +51,14 @@ func Covered(g *guest.Guest) bool {
 	return record.Spec.Protection.Level != vm.ProtectNone
 }
 
-// Boots says whether the running guest would lose its memory if it were handed over as it
-// is: it is protected by its disks alone.
+// RebootsOnSwitchover reports whether a switchover would lose the running guest's memory, because
+// only its disks are replicated.
 func Boots(g *guest.Guest) bool {
 	now := g.Now()
 	return now.Running() && now.Record.Spec.Protection.Level == vm.ProtectRestart
 }
 
-// Paused says whether the guest's user has paused it.
+// IsPaused reports whether the user has paused the guest.
 func Paused(g *guest.Guest) bool {
 	paused := g.Now().Record.Paused
 	return paused != nil && *paused

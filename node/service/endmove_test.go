@@ -16,9 +16,9 @@ import (
 	"vmctl/vm/guard"
 )
 
-// TestNobodyWaitsForDisksOfAMovedGuest: while they are made durable, as its move ends, a
-// command for the guest can be under way. A disk that nobody writes to is opened for as long
-// as it takes: that is when it is looked at.
+// TestFinalizeFlushesWithoutLock checks that finalize flushes the disks while another command holds
+// the guest's lock. The disk is a FIFO, so opening it blocks until the test opens the other end,
+// which makes the flush observable.
 func TestNobodyWaitsForDisksOfAMovedGuest(t *testing.T) {
 	disk := filepath.Join(t.TempDir(), "disk")
 	if err := syscall.Mkfifo(disk, 0o600); err != nil {
@@ -31,11 +31,11 @@ func TestNobodyWaitsForDisksOfAMovedGuest(t *testing.T) {
 	})
 	g := &guest.Guest{Guest: on.Guest}
 	m := &Migration{Commands: &Commands{Node: "a"}}
-	g.Op.Lock() // of that command
+	g.Op.Lock() // held by another command
 	ended := make(chan error, 1)
 	go func() { ended <- m.giveBack(g) }()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-		writer, err := os.OpenFile(disk, os.O_WRONLY|syscall.O_NONBLOCK, 0) // if it is being opened to be read
+		writer, err := os.OpenFile(disk, os.O_WRONLY|syscall.O_NONBLOCK, 0) // succeeds once a reader is opening it
 		if err == nil {
 			writer.Close()
 			break
@@ -50,8 +50,8 @@ func TestNobodyWaitsForDisksOfAMovedGuest(t *testing.T) {
 	<-ended
 }
 
-// TestHasArrived: a move is over when the guest runs, is not to run, or does not start, and
-// not before its takeover is.
+// TestNeedsFinalizing checks that a migration is finalized when the guest runs, is meant to be
+// stopped or fails to start, but never before the switchover is complete.
 func TestHasArrived(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*state.State)

@@ -9,9 +9,9 @@ import (
 	"vmctl/vm/guard"
 )
 
-// fares says, behind why something failed, what has become of a guest that was to go on as
-// before, and what to do; empty: it does. One that is moved needs a lease for that time,
-// protected or not, and nobody gives it one while its host is cut off from both others.
+// describeAftermath returns a suffix for the error of a failed migration, and a hint, if the guest
+// is not simply running as before. During a migration even an unprotected guest needs a lease, and
+// it gets none while its host is cut off from both the peer and the witness.
 func (o *move) fares() (text, hint string) {
 	g := o.guest
 	ctx, cancel := context.WithTimeout(context.Background(), moveAsk)
@@ -32,7 +32,7 @@ func (o *move) fares() (text, hint string) {
 	return "", ""
 }
 
-// alone says whether this node hears nobody who could give a lease.
+// isIsolated reports whether this node can reach neither the peer nor the witness.
 func (o *move) alone(ctx context.Context) (alone bool) {
 	err := o.Commands.Core.Inspect(ctx, func(c *ha.Core) {
 		now := c.Status()

@@ -7,7 +7,8 @@ import (
 	"vmctl/vm"
 )
 
-// refuseFilling refuses what needs all of a guest's disks while they still come from a backup.
+// refuseIfStreaming returns an error while an instant restore is still streaming the guest's disks
+// from a backup.
 func refuseFilling(verb string, g *guest.Guest) error {
 	now := g.Now()
 	from := now.Record.Filling
@@ -21,7 +22,8 @@ func refuseFilling(verb string, g *guest.Guest) error {
 	return refusal.WithHint("The rest comes while the guest runs: start it with `vmctl vm start %s`.", g.Name())
 }
 
-// viewFilling is how much of a guest's disks has come from a backup; nil: all is here.
+// viewInstantRestore returns the progress of the guest's instant restore, or nil if its disks are
+// complete.
 func viewFilling(now state.State) *api.Filling {
 	from := now.Record.Filling
 	if from == nil || from.Whole {

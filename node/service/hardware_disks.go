@@ -16,7 +16,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Hardware implements api.Fitter.
+// Hardware adds and removes disks and NICs, and tunes guests through the guest agent. It implements
+// api.Fitter.
 type Hardware struct{ Commands Beside }
 
 // AddDisk implements api.Fitter.
@@ -49,7 +50,8 @@ func (h *Hardware) AddDisk(ctx context.Context, name string, d vm.Disk, force bo
 	})
 }
 
-// make makes the file of a new disk.
+// createDiskFile creates the image of a new disk, or validates and records the user's file of a
+// path= disk.
 func (h *Hardware) make(ctx context.Context, g *guest.Guest, d vm.Disk, force bool) (warnings []string, err error) {
 	c := h.Commands
 	d.Slot, d.Removable = 0, false
@@ -85,7 +87,8 @@ func (h *Hardware) make(ctx context.Context, g *guest.Guest, d vm.Disk, force bo
 		}
 		return warnings, g.WritePlace(func(p *records.Place) { p.UseUserFile(alone.Disks[0]) })
 	}
-	// A restore or a move may have given the default file to another disk, or still have to delete it.
+	// After a restore or relocation, the default path may belong to another disk or be awaiting
+	// deletion.
 	if taken := slices.Concat(used, g.Now().Place.Unused); slices.Contains(taken, file.Path) {
 		for n := 2; slices.Contains(taken, file.Path); n++ {
 			file.Path = vm.NewDiskPath(g.Layout.Disks(), fmt.Sprintf("%s-%d", d.Name, n), file.Format)
@@ -94,7 +97,7 @@ func (h *Hardware) make(ctx context.Context, g *guest.Guest, d vm.Disk, force bo
 			return nil, err
 		}
 	}
-	if _, err := os.Lstat(file.Path); err == nil { // of an attempt that was cut off
+	if _, err := os.Lstat(file.Path); err == nil { // left by an interrupted attempt
 		kept, err := h.putAside(g, d, file)
 		if warnings = append(warnings, kept); err != nil {
 			return nil, err
@@ -135,7 +138,8 @@ func (h *Hardware) RemoveDisk(ctx context.Context, name, which string, erase boo
 	})
 }
 
-// putAside keeps the file of a disk where nothing that happens to the guest touches it, and says so.
+// preserveFile moves a disk's file to where no operation on the guest touches it. It logs and
+// returns a message with the new path.
 func (h *Hardware) putAside(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text string, err error) {
 	path, err := g.SetAside(d.Name, file)
 	if err != nil {

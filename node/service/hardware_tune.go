@@ -12,7 +12,7 @@ import (
 	"vmctl/vm/qga"
 )
 
-// tuneBound leaves an emulated guest the time to make its initramfs.
+// tuneTimeout is long enough for an emulated guest to rebuild its initramfs.
 const tuneBound = 30 * time.Minute
 
 // Tune implements api.Fitter.
@@ -27,7 +27,7 @@ func (h *Hardware) Tune(ctx context.Context, name string, dry bool) (api.Tuned, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, tuneBound)
 	defer cancel()
-	ask := func(do func(*qga.Client) error) error { // others need the agent meanwhile
+	ask := func(do func(*qga.Client) error) error { // connect per call: others need the agent too
 		return m.Clock.Lend(ctx, func(ctx context.Context) error {
 			agent, err := qga.Dial(ctx, g.Layout.GuestAgent())
 			if err != nil {

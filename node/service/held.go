@@ -16,14 +16,15 @@ import (
 	"vmctl/vm"
 )
 
-// Holder tries what it costs to hold the output of guests.
+// FTBenchmark measures the overhead that fault tolerance, with its output buffering, would have for
+// a guest.
 type Holder struct{ *Commands }
 
-// Bounds of a trial, and the part of it in which the guest is measured as it is.
+// Limits on the length of a measurement, and the share of it that measures the baseline.
 const (
 	shortestHeld = 5 * time.Second
 	longestHeld  = time.Hour
-	beforeHeld   = 4 // a quarter
+	beforeHeld   = 4 // the first quarter
 )
 
 // TryHeld implements api.Holder.
@@ -81,7 +82,7 @@ func (h *Holder) TryHeld(ctx context.Context, name string, options api.HeldOptio
 	return trial, nil
 }
 
-// advise says which level suits a guest of which all that is known.
+// recommendLevel returns the protection level that suits the measured guest, and the reason.
 func advise(trial api.HeldTrial, latency time.Duration) (level, reason string) {
 	const mostStopped, mostTimes = 0.6, 2
 	wanted := milliseconds(latency)
@@ -98,7 +99,7 @@ func advise(trial api.HeldTrial, latency time.Duration) (level, reason string) {
 	return vm.ProtectFT, fmt.Sprintf("its answers take %.0f ms longer, and none is taken back", trial.Latency.MedianMS)
 }
 
-// measure says what the guest's protection costs for a while.
+// measureOverhead measures the cost of the guest's checkpoints for the given time.
 func measure(ctx context.Context, g *guest.Guest, span time.Duration, tell func(time.Duration)) (cost api.HeldCost, err error) {
 	began, busy := time.Now(), processorTime()
 	sent, received, known := vm.TrafficOf(g.Spec())
@@ -141,7 +142,7 @@ func measure(ctx context.Context, g *guest.Guest, span time.Duration, tell func(
 	return cost, nil
 }
 
-// processorTime is what this process has taken.
+// processCPUTime returns the CPU time used by this process.
 func processorTime() time.Duration {
 	var used unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &used); err != nil {
@@ -150,7 +151,8 @@ func processorTime() time.Duration {
 	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
 }
 
-// heldInVain warns of a guest that pays for held output and would not go on from it.
+// ftRecoveryWarnings warns about an ft guest whose recovery action does not resume it, so that it
+// pays for output buffering without any benefit.
 func heldInVain(s vm.Spec) []string {
 	if s.Protection.Level != vm.ProtectFT || s.Recovery.Action == vm.RecoverResume {
 		return nil

@@ -8,7 +8,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Images implements api.ImageKeeper.
+// Images manages the disk images that this node has downloaded. It implements api.ImageKeeper.
 type Images struct{ Library *disk.Library }
 
 func view(e disk.Entry) api.Image {

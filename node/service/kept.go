@@ -15,7 +15,8 @@ import (
 	"vmctl/node/task"
 )
 
-// KeptHere is what this node tells the other of kept disks, by guest.
+// LocalDivergedDisks returns this node's diverged disks by guest UUID, to be advertised to the
+// peer.
 func (c *Commands) KeptHere() map[string][]records.Kept {
 	all := map[string][]records.Kept{}
 	for _, g := range c.Guests.List() {
@@ -30,7 +31,7 @@ func (c *Commands) KeptHere() map[string][]records.Kept {
 	return all
 }
 
-// keptView is what is kept of a guest on both nodes, as far as is known here.
+// viewDivergedDisks returns a guest's diverged disks on both nodes, as far as this node knows them.
 func (c *Commands) keptView(g *guest.Guest) []api.Kept {
 	list, err := g.Standby.Kept()
 	if err != nil {
@@ -47,8 +48,8 @@ func (c *Commands) keptView(g *guest.Guest) []api.Kept {
 	return view
 }
 
-// RemoveKept implements api.Machines: an operator has looked at the disks, or
-// does without.
+// RemoveKept implements api.Machines. It deletes the diverged disks of an epoch, on the peer if
+// they are there and localOnly is false.
 func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, here bool) error {
 	g, err := c.Guests.Named(name)
 	if err != nil {
@@ -75,7 +76,7 @@ func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, he
 	if err := c.PeerClient().RemoveKept(ctx, g.ID, epoch, true); err != nil {
 		return err
 	}
-	if err := c.Exchange.Now(ctx); err != nil { // what is gone is not shown any more
+	if err := c.Exchange.Now(ctx); err != nil { // so the removed disks are no longer listed
 		c.Log.Info("cannot exchange the list of guests with the peer after kept disks were removed", "error", err)
 	}
 	return nil
@@ -120,10 +121,11 @@ func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExport
 	return result, nil
 }
 
-// pruneEvery is how often kept disks are looked at.
+// pruneInterval is how often diverged disks are checked for pruning.
 const pruneEvery = 10 * time.Second
 
-// KeepPruning prunes now and then, until ctx ends.
+// RunDivergedPruning periodically deletes diverged disks according to DivergedPolicy, until ctx is
+// done.
 func (c *Commands) KeepPruning(ctx context.Context) {
 	for _, g := range c.Guests.List() {
 		g.Standby.SweepKept()

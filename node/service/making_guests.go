@@ -7,8 +7,8 @@ import (
 	"vmctl/vm"
 )
 
-// Guests are those whose disks are being made. Nobody else knows them yet. The zero value
-// has none.
+// PendingGuests tracks guests whose disks are being created and that are not registered yet. The
+// zero value is empty.
 type Guests struct {
 	mu   sync.Mutex
 	list []*one
@@ -19,7 +19,7 @@ type one struct {
 	files []string
 }
 
-// Begin adds a guest and the files of its disks, until end is called.
+// Begin tracks a guest and its disk files until end is called.
 func (g *Guests) Begin(spec vm.Spec, files []string) (end func()) {
 	added := &one{spec, files}
 	g.mu.Lock()
@@ -32,7 +32,7 @@ func (g *Guests) Begin(spec vm.Spec, files []string) (end func()) {
 	}
 }
 
-// Specs are those of the guests.
+// Specs returns the specs of the pending guests.
 func (g *Guests) Specs() (list []vm.Spec) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -42,7 +42,7 @@ func (g *Guests) Specs() (list []vm.Spec) {
 	return list
 }
 
-// Files are those of their disks.
+// Files returns the disk files of the pending guests.
 func (g *Guests) Files() (list []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -13,31 +13,32 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Space is the room for guests' disks on this host, without what is promised.
+// DiskSpace tracks this host's free space for guest disks, net of reservations.
 type Space struct {
 	Node     string
 	StateDir string
 	Guests   *guest.All
-	Heard    func() time.Time // when the other node was heard last
+	Heard    func() time.Time // returns when the peer was last seen
 
 	mu   sync.Mutex
 	held map[*held]bool
 }
 
-// held is room for a disk, or more, on its way to a directory.
+// spaceReservation reserves space for disks that are being written to a directory.
 type held struct {
 	dir   string
 	bytes int64
 	taken func() int64
 }
 
-// Free is how many bytes are free on the file system of a file or directory.
+// Free returns the unreserved free bytes on the file system that contains path.
 func (s *Space) Free(path string) (int64, error) {
 	left, err := s.left(path)
 	return max(left, 0), err
 }
 
-// Short is how many bytes more are promised to guests than there are.
+// Shortfall returns by how many bytes the reservations exceed the free space in the state
+// directory.
 func (s *Space) Short() int64 {
 	left, err := s.left(s.StateDir)
 	if err != nil {
@@ -51,8 +52,8 @@ func (s *Space) left(path string) (int64, error) {
 	return free - admission.Promised(s.promises(path)), err
 }
 
-// Hold keeps so many bytes of a directory's file system for disks that are being made there.
-// taken says how many of them they have.
+// Reserve reserves bytes on the file system of dir until release is called. used returns how much
+// of the reservation has been written so far.
 func (s *Space) Hold(dir string, bytes int64, taken func() int64) (release func()) {
 	one := &held{dir, bytes, taken}
 	s.mu.Lock()
@@ -68,7 +69,8 @@ func (s *Space) Hold(dir string, bytes int64, taken func() int64) (release func(
 	}
 }
 
-// promises are those of the file system of a file or directory.
+// reservationsOn returns the reservations on the file system that contains path, including those
+// for incoming migrations.
 func (s *Space) promises(path string) (list []admission.Promise) {
 	s.mu.Lock()
 	for one := range s.held {
@@ -89,29 +91,29 @@ func (s *Space) promises(path string) (list []admission.Promise) {
 	return list
 }
 
-// beside says whether two files or directories are on one file system.
+// sameFileSystem reports whether two paths are on the same file system.
 func beside(a, b string) bool { return len(disk.PerFileSystem([]string{a, b})) < 2 }
 
-// replicaTakes is how many bytes the disks of a replica take here.
+// replicaUsage returns the bytes allocated to a replica's disks on this host.
 func replicaTakes(g *guest.Guest, place records.Place) (bytes int64) {
 	if place.Prepared == 0 {
 		return 0
 	}
 	for _, d := range g.Spec().Disks {
-		taken, _ := disk.Taken(g.Disk(d).Path) // 0 of one that is not there yet
+		taken, _ := disk.Taken(g.Disk(d).Path) // 0 if the file does not exist yet
 		bytes += taken
 	}
 	return bytes
 }
 
-// TakenIn is how many bytes the files in a directory take.
+// dirUsage returns the bytes allocated to the files under dir.
 func TakenIn(dir string) (bytes int64) {
 	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		var stat syscall.Stat_t
 		if err == nil && syscall.Lstat(path, &stat) == nil {
 			bytes += stat.Blocks * 512
 		}
-		return nil // it may be gone by now
+		return nil // the file may have been deleted meanwhile
 	})
 	return bytes
 }

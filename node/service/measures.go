@@ -17,19 +17,20 @@ import (
 	"vmctl/vm"
 )
 
-// bound is how long a guest may take to say what it has done.
+// usageQueryTimeout limits the query of one guest's resource usage.
 const bound = time.Second
 
-// Measures is api.Measurer, and what the Prometheus room reads.
+// Monitor reports the status and resource usage of this node. It implements api.Measurer and feeds
+// the Prometheus exporter.
 type Measures struct {
 	Commands Beside
-	sparing  bool // what a QEMU has said lately will do
+	sparing  bool // recent QEMU statistics may be reused
 }
 
-// Spare gives measures for who asks often: the counts of disks may be some seconds old.
+// Cached returns a Monitor for frequent polling. Its disk counters may be a few seconds old.
 func (m *Measures) Spare() *Measures { return &Measures{Commands: m.Commands, sparing: true} }
 
-// Status is the state of this node and of the guests that it owns.
+// Status returns the status of this node and of the guests that it owns.
 func (m *Measures) Status(ctx context.Context) (api.Status, error) {
 	c := m.Commands
 	status := api.Status{Node: c.Describe(), VMs: c.Here(ctx)}
@@ -40,7 +41,7 @@ func (m *Measures) Status(ctx context.Context) (api.Status, error) {
 	return status, nil
 }
 
-// Usage implements api.Measurer. A guest that does not answer is left out.
+// Usage implements api.Measurer. Guests that do not respond are omitted.
 func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 	out := api.NodeUsage{Node: m.Commands.Node, Time: api.Time{Time: time.Now()}, Guests: []api.GuestUsage{}}
 	host, err := vm.System{}.Host()
@@ -64,7 +65,7 @@ func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 	}
 	var guests []running
 	for _, g := range m.Commands.Guests.List() {
-		if now := g.Now(); now.Leased() && now.Running() { // a frozen one does not answer
+		if now := g.Now(); now.Leased() && now.Running() { // a frozen guest does not respond
 			guests = append(guests, running{g, now.Machine})
 		}
 	}
@@ -112,7 +113,8 @@ func (m *Measures) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 	return m.Commands.PeerClient().Usage(ctx)
 }
 
-// taken is what a guest has used, with its user's names of disks and cards.
+// viewGuestUsage converts a guest's usage for the API, labelling disks by name and NICs by MAC
+// address.
 func taken(g *guest.Guest, used vm.Guest) *api.GuestUsage {
 	spec := g.Spec()
 	out := &api.GuestUsage{
@@ -141,7 +143,8 @@ func taken(g *guest.Guest, used vm.Guest) *api.GuestUsage {
 	return out
 }
 
-// busy says whether a command works on a guest: a snapshot or a backup is made, a disk moved, and such.
+// isBusy reports whether an operation, such as a snapshot, backup or disk relocation, is in
+// progress on the guest.
 func busy(g *guest.Guest) bool {
 	if !g.Op.TryLock() {
 		return true

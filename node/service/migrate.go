@@ -20,40 +20,40 @@ import (
 	"vmctl/vm"
 )
 
-// Migration moves running guests to the other node, one by one. A guest without
-// checkpoints gets them for that time, which is on record: whatever ends in the middle, the
-// owner of the guest gives it back what its user wants.
+// Migrator migrates guests to the peer. A guest without checkpoints gets them for the duration of a
+// live migration. Its own protection level is stored in its record, so whichever node owns the
+// guest afterwards restores that level, even after a crash.
 type Migration struct {
 	Commands *Commands
 
-	securing sync.Mutex // held while it is seen whether there is room for a guest
+	securing sync.Mutex // serializes confirmCapacity
 
 	mu     sync.Mutex
-	moving map[string]bool // by this agent, now
+	moving map[string]bool // UUIDs that this agent is migrating
 }
 
 const (
-	moveAsk     = 3 * time.Second        // for one question to the other node, or to the lease core
-	moveLook    = 200 * time.Millisecond // between two words about a guest that is moved
-	activeLook  = 10 * time.Millisecond  // between two questions whether it runs there
-	moveSilence = 10 * time.Second       // of the other node, until the move is given up
-	settleMove  = 100 * time.Millisecond // between two looks for moves that have ended
+	moveAsk     = 3 * time.Second        // for one request to the peer or the lease core
+	moveLook    = 200 * time.Millisecond // between progress reports
+	activeLook  = 10 * time.Millisecond  // between checks that the guest runs on the peer
+	moveSilence = 10 * time.Second       // of peer silence before a migration is aborted
+	settleMove  = 100 * time.Millisecond // between scans for migrations to finalize
 )
 
-// move is one that is under way.
+// migrationJob is one migration in progress.
 type move struct {
 	*Migration
 	guest     *guest.Guest
 	course    migrate.Course
 	said      api.Migration
 	tell      func(api.Migration)
-	away      bool                  // because this node is emptied
-	handed    *checkpoint.Protector // that has brought it to the other node
-	before    uint64                // bytes that protection had sent of its memory
-	takes     int64                 // bytes that its disks take on the other node
+	away      bool                  // the node is being drained
+	handed    *checkpoint.Protector // replicates the guest to the destination
+	before    uint64                // memory bytes replicated before the migration
+	takes     int64                 // bytes that the disks need on the destination
 	stood     time.Time             // when the guest was paused, if it is paused for the whole migration
 	noStandby string                // see standbyFailure
-	goesOn    bool                  // that guest resumes afterwards, unless the user has paused it meanwhile
+	goesOn    bool                  // unpause afterwards, unless the user paused the guest meanwhile
 }
 
 // Migrate implements api.Migrator.
@@ -76,7 +76,7 @@ func (m *Migration) move(ctx context.Context, g *guest.Guest, options api.Migrat
 	if err := options.Check(); err != nil {
 		return one.said, err
 	}
-	if hasArrived(g.Now()) { // of an earlier move, which was cut off, or has just been made
+	if hasArrived(g.Now()) { // an earlier migration is not finalized yet
 		if err := m.giveBack(g); err != nil {
 			return one.said, err
 		}
@@ -139,7 +139,8 @@ func (o *move) enter(phase migrate.Phase) {
 	o.say(string(phase))
 }
 
-// end notes the last word, which is the outcome: whoever asked for the move tells it.
+// finish sets the final state of the migration. It sends no progress report, because the caller
+// returns the result.
 func (o *move) end(word string) {
 	o.course.End(time.Now())
 	o.phase(word)
@@ -160,7 +161,7 @@ func (o *move) phase(phase string) {
 	}
 }
 
-// outcome is for people who read events.
+// summaryText describes the completed migration for the event log.
 func (o *move) outcome() string {
 	var parts []string
 	total := time.Duration(0)
@@ -181,7 +182,7 @@ func (o *move) outcome() string {
 	return text + ": " + strings.Join(parts, ", ")
 }
 
-// protected is the guest's spec while it is moved.
+// migrationSpec returns the guest's spec during the migration, with checkpoints enabled.
 func (o *move) protected() vm.Spec {
 	spec := o.guest.Spec()
 	if !spec.Protection.Resumes() {
@@ -191,8 +192,8 @@ func (o *move) protected() vm.Spec {
 	return spec
 }
 
-// keptAtRisk describes the destination's kept blocks that a migration would make inexact, if they
-// have acknowledged writes.
+// divergedAtRisk describes the destination's diverged blocks that hold acknowledged writes and that
+// a migration would make inexact.
 func keptAtRisk(guest, destination string, kept []records.Kept) (problems []string) {
 	for _, k := range kept {
 		if k.Blocks && !k.Inexact && !k.Whole {
@@ -203,7 +204,8 @@ func keptAtRisk(guest, destination string, kept []records.Kept) (problems []stri
 	return problems
 }
 
-// check finds all that would keep the guest from running on the other node, at once.
+// check runs the pre-migration checks. It reports together all the problems that would keep the
+// guest from running on the destination.
 func (o *move) check(ctx context.Context, options api.MigrationOptions) error {
 	c, name, now := o.Commands, o.guest.Name(), o.guest.Now()
 	if o.said.To == "" {
@@ -212,7 +214,7 @@ func (o *move) check(ctx context.Context, options api.MigrationOptions) error {
 	if !now.Running() && (now.Rising() || now.Wanted()) {
 		return errStarts(o.guest)
 	}
-	if restore := now.Restoring(); restore != nil && !now.Running() { // the new epoch would void the restore
+	if restore := now.Restoring(); restore != nil && !now.Running() { // the new epoch would invalidate the restore
 		return api.Errorf(api.Conflict, "migrate %s: the restore of snapshot %s is not complete", name, restore.Name).WithHint("Complete it with `vmctl vm start %s`.", name)
 	}
 	if err := refuseFilling("migrate", o.guest); err != nil {
@@ -247,7 +249,7 @@ func (o *move) check(ctx context.Context, options api.MigrationOptions) error {
 			o.said.Warnings = append(o.said.Warnings, fmt.Sprintf("connections of %s through --nic user end with its move: they have the address of node %s", name, c.Node))
 		}
 		trial := now.Trial
-		if options.DryRun && trial.State == api.TrialUnknown { // else it is tried while the guest is copied
+		if options.DryRun && trial.State == api.TrialUnknown { // otherwise it is checked during pre-copy
 			var err error
 			if trial, err = o.guest.Protect.TryNow(ctx); err != nil {
 				o.said.Warnings = append(o.said.Warnings, fmt.Sprintf("it is not known whether the QEMU of node %s can load its state: %v", o.said.To, err))
@@ -268,8 +270,9 @@ func (o *move) check(ctx context.Context, options api.MigrationOptions) error {
 	return nil
 }
 
-// tooNew is what a move must have to go to a node that knows of none, and lacks; empty:
-// nothing. There nobody ends a move: the guest stays as it arrives.
+// requiredFlags returns the flags needed to migrate to a node that predates migration support, or
+// "" if none are missing. Such a node never finalizes a migration, so the guest stays as it
+// arrives.
 func tooNew(options api.MigrationOptions, protection vm.Protection, runs bool) string {
 	var ways []string
 	if runs && (options.Mode == api.MoveStopped || options.Mode == api.MovePostcopy) {
@@ -281,7 +284,8 @@ func tooNew(options api.MigrationOptions, protection vm.Protection, runs bool) s
 	return strings.Join(ways, " ")
 }
 
-// run moves the guest. Until the other node owns it, it runs here whatever happens.
+// runPreCopy performs a pre-copy migration. Until the destination owns the guest, any failure
+// leaves the guest running here.
 func (o *move) run(ctx context.Context, options api.MigrationOptions) error {
 	o.enter(migrate.Reservation)
 	if err := o.reserve(ctx, options.Protect); err != nil {
@@ -296,10 +300,10 @@ func (o *move) run(ctx context.Context, options api.MigrationOptions) error {
 	}
 	o.enter(migrate.StopAndCopy)
 	runs := make(chan error, 1)
-	var ran time.Time // written before runs is
+	var ran time.Time // written before the send on runs
 	err := o.guest.HandOverIn(ctx, func(phase migrate.Phase) {
 		o.enter(phase)
-		if phase == migrate.Activation { // not only when QEMU has ended here
+		if phase == migrate.Activation { // do not wait for the local QEMU to exit
 			go func() {
 				err := o.awaitRunning(context.WithoutCancel(ctx))
 				ran = time.Now()
@@ -312,7 +316,7 @@ func (o *move) run(ctx context.Context, options api.MigrationOptions) error {
 	case o.course.Phase() == migrate.Activation:
 	case o.guest.IsMine(), o.guest.Now().Gone:
 		return o.stays(err)
-	default: // it was given away, and nobody said so in time
+	default: // ownership moved, but was not confirmed in time
 		runs <- o.awaitRunning(context.WithoutCancel(ctx))
 	}
 	if err != nil {
@@ -331,10 +335,11 @@ func (o *move) run(ctx context.Context, options api.MigrationOptions) error {
 	return nil
 }
 
-// stays gives a guest back what it had, and says how it fares.
+// abort restores the guest's original protection and returns an error that describes the guest's
+// state.
 func (o *move) stays(err error) error {
 	g := o.guest
-	if back := o.giveBack(g); back != nil { // it also waits for who is removing the guest
+	if back := o.giveBack(g); back != nil { // also waits for a concurrent removal
 		g.Log.Warn("the guest keeps the protection of its move for a moment", "error", back)
 	}
 	if g.Now().Gone {
@@ -353,7 +358,8 @@ func (o *move) errRemoved() error {
 	return api.Errorf(api.Conflict, "migrate %s: it was removed in the middle of its move", o.said.VM)
 }
 
-// reserve has the guest protected by checkpoints, so that the other node makes room for it.
+// reserve records the migration and enables checkpoints, which makes the destination reserve space
+// for the guest.
 func (o *move) reserve(ctx context.Context, keep bool) error {
 	g := o.guest
 	g.Op.Lock()
@@ -377,15 +383,15 @@ func (o *move) reserve(ctx context.Context, keep bool) error {
 	}, spec.Protection.Level)
 }
 
-// record is what stands on record of the move. The other node keeps room for the guest as
-// long as it does.
+// record returns the migration record. The destination reserves space for the guest as long as that
+// record exists.
 func (o *move) record(back vm.Protection) *records.Move {
 	return &records.Move{From: o.Commands.Node, Protection: back, Away: o.away, Takes: o.takes}
 }
 
-// secure sees whether the room that the other node was asked for is there. Others may have
-// asked for it since the guest was checked, here or there: by now both nodes know of all. A
-// guest that has none lets go of it before the next one is looked at.
+// confirmCapacity checks that the destination can honour the reservation. Either node may have made
+// other reservations since the pre-migration check, and by now both nodes know of them all. A guest
+// that does not fit releases its reservation before the next guest is checked.
 func (o *move) secure(ctx context.Context, force bool) error {
 	o.securing.Lock()
 	defer o.securing.Unlock()
@@ -416,7 +422,8 @@ func (o *move) hasRoom(ctx context.Context, force bool) error {
 	return nil
 }
 
-// protectAs changes a guest's record and tells the lease core of its level.
+// setProtection passes the protection level to the lease core, then applies change to the guest's
+// record.
 func (m *Migration) protectAs(ctx context.Context, g *guest.Guest, change func(*records.Guest), level string) error {
 	if g.Spec().Protection.Level != level {
 		err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
@@ -429,7 +436,7 @@ func (m *Migration) protectAs(ctx context.Context, g *guest.Guest, change func(*
 	return g.Write(change)
 }
 
-// awaitRunning waits until the other node says that the guest runs.
+// awaitRunning waits until the destination reports that the guest runs.
 func (o *move) awaitRunning(ctx context.Context) error {
 	if o.away {
 		return nil

@@ -15,8 +15,9 @@ import (
 	"vmctl/vm"
 )
 
-// runAhead moves the guest before its memory: the other node gets its disks, then runs it
-// at once, and takes the memory from here. It needs this node until all has arrived.
+// runPostCopy performs a post-copy migration. The destination receives the disks, resumes the guest
+// at once and fetches its memory from this node. The guest depends on this node until all memory
+// has arrived.
 func (o *move) runAhead(ctx context.Context, options api.MigrationOptions) error {
 	o.enter(migrate.Reservation)
 	if err := o.reserveDisks(ctx, options.Protect); err != nil {
@@ -30,13 +31,13 @@ func (o *move) runAhead(ctx context.Context, options api.MigrationOptions) error
 	}
 	moved, followed := context.WithoutCancel(ctx), o.guest.Standby.Ahead().Given()
 	runs := make(chan error, 1)
-	var stood, ran time.Time // the second is written before runs is
+	var stood, ran time.Time // resumedAt is written before the send on runs
 	err := o.guest.HandOverAhead(ctx, func(phase migrate.Phase) {
 		o.enter(phase)
 		switch phase {
 		case migrate.StopAndCopy:
 			stood = time.Now()
-		case migrate.Activation: // not only when QEMU has ended here
+		case migrate.Activation: // do not wait for the local QEMU to exit
 			go func() {
 				err := o.awaitRunning(moved)
 				ran = time.Now()
@@ -48,7 +49,7 @@ func (o *move) runAhead(ctx context.Context, options api.MigrationOptions) error
 	case o.course.Phase() == migrate.Activation:
 	case o.guest.IsMine(), o.guest.Now().Gone:
 		return o.stays(err)
-	default: // it was given away, and nobody said so in time
+	default: // ownership moved, but was not confirmed in time
 		runs <- o.awaitRunning(moved)
 	}
 	if err != nil {
@@ -64,8 +65,8 @@ func (o *move) runAhead(ctx context.Context, options api.MigrationOptions) error
 	return o.awaitMemory(moved, followed)
 }
 
-// reserveDisks has the other node make room for the guest's disks. What it protects with
-// checkpoints stays protected so until the guest leaves.
+// reserveDisks records the migration and enables disk replication, which makes the destination
+// reserve space. A guest that has checkpoints keeps them until the switchover.
 func (o *move) reserveDisks(ctx context.Context, keep bool) error {
 	g := o.guest
 	g.Op.Lock()
@@ -94,7 +95,7 @@ func (o *move) reserveDisks(ctx context.Context, keep bool) error {
 	}, spec.Protection.Level)
 }
 
-// copyDisks waits until the other node has the guest's disks.
+// copyDisks waits until the destination's copy of the disks is in sync.
 func (o *move) copyDisks(ctx context.Context, bound time.Duration) error {
 	if bound > 0 {
 		var cancel context.CancelFunc
@@ -124,21 +125,21 @@ func (o *move) copyDisks(ctx context.Context, bound time.Duration) error {
 	}
 }
 
-// awaitMemory waits until the other node has all of the guest's memory. before is how much
-// had followed the guest in earlier moves.
+// awaitMemory waits until the destination has all of the guest's memory. bytesBefore is the amount
+// served in earlier post-copy migrations.
 func (o *move) awaitMemory(ctx context.Context, before int64) error {
 	peer := o.Commands.PeerClient()
 	defer peer.Close()
 	count := func() { o.said.SentBytes = o.guest.Standby.Ahead().Given() - before }
 	defer count()
-	var failed, arrived time.Time // since when it does not answer, does not run, and has come
+	var failed, arrived time.Time // when the guest was first seen not running, and complete
 	for ; ; task.Pause(ctx, moveLook) {
 		v, err := peer.VM(ctx, o.guest.Name())
 		runs := err == nil && v.Owner == v.Node && v.PID != 0
 		switch {
 		case o.guest.Now().Gone:
 			return o.errRemoved()
-		case !runs && failed.IsZero(): // an agent that is just restarted may not know it yet
+		case !runs && failed.IsZero(): // a restarted agent may not know the guest yet
 			failed = time.Now()
 		case err != nil && time.Since(failed) > guest.StartBound:
 			return api.Errorf(api.Unreachable, "migrate %s: it runs on node %s, which does not say whether its memory has arrived: %v", o.said.VM, o.said.To, err).

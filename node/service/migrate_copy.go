@@ -17,17 +17,17 @@ import (
 )
 
 const (
-	// roundEvery is the time from one round of the copy to the next, unless they take longer.
+	// roundInterval is the time between pre-copy rounds, unless a round takes longer.
 	roundEvery = 100 * time.Millisecond
-	// roundLook is how often it is looked what else has become of the guest.
+	// roundPollInterval is how often the guest's state is checked between rounds.
 	roundLook = 20 * time.Millisecond
-	// trialPatience is how long a guest whose copy is complete waits for a trial of the other
-	// node's QEMU that fails for other reasons than the guest's state.
+	// compatCheckTimeout is how long a fully copied guest waits for a compatibility check on the
+	// destination that keeps failing for reasons other than the guest's state.
 	trialPatience = time.Minute
 )
 
-// fails says why a guest that is being copied will not get there; heard is when the other
-// node was heard last.
+// checkCanContinue returns an error if the copy cannot complete. peerSeen is when the destination
+// was last reachable.
 func (o *move) fails(now state.State, heard time.Time) error {
 	switch {
 	case time.Since(heard) > moveSilence:
@@ -42,8 +42,8 @@ func (o *move) fails(now state.State, heard time.Time) error {
 	return nil
 }
 
-// copy brings the running guest to the other node, round by round, until the rest is small
-// enough for it to stand still.
+// preCopy copies the running guest to the destination in rounds, until the remainder is small
+// enough for stop-and-copy.
 func (o *move) copy(ctx context.Context, options api.MigrationOptions) error {
 	if options.TimeoutSeconds > 0 {
 		bound := time.Duration(options.TimeoutSeconds * float64(time.Second))
@@ -81,10 +81,10 @@ func (o *move) copy(ctx context.Context, options api.MigrationOptions) error {
 		if why := o.standbyFailure(); why != "" && !synced.IsZero() && time.Since(synced) > standbyRetried {
 			return fmt.Errorf("its QEMU on node %s %s", o.said.To, strings.TrimPrefix(why, "it "))
 		}
-		var next <-chan struct{} // closed with the next round
+		var next <-chan struct{} // closed when the next round completes
 		if now.Protector != nil {
 			o.handed = now.Protector
-			if now.Protector.TooBusySince(began) { // so there is no round for the rule to judge
+			if now.Protector.TooBusySince(began) { // no round completes, so convergence cannot decide
 				return fmt.Errorf("pre-copy does not converge (%s); raise --max-slowdown, or use --mode stop", now.Protector.Strain())
 			}
 			var last checkpoint.Report
@@ -95,7 +95,7 @@ func (o *move) copy(ctx context.Context, options api.MigrationOptions) error {
 			if now.Phase == state.Synced && now.Trial.State == api.TrialLoads && last.Sequence != round && last.Sequence != 0 && o.awaited(synced) {
 				round = last.Sequence
 				o.said.Rounds++
-				if o.notePaused() { // nothing changes any more
+				if o.notePaused() { // a paused guest dirties no more pages
 					return nil
 				}
 				if done, err := o.follow(rule, last); done || err != nil {
@@ -116,8 +116,8 @@ func (o *move) copy(ctx context.Context, options api.MigrationOptions) error {
 	}
 }
 
-// notePaused says whether the guest is paused now, and notes whether it is to stay so. Its
-// user may change both until it is handed over.
+// updatePaused reports whether the guest is paused now, and records whether it stays paused
+// afterwards. The user may change both until the switchover.
 func (o *move) notePaused() bool {
 	paused, made := Paused(o.guest) && o.guest.IsRunning(), o.guest.Now().Record.Move
 	o.goesOn = made != nil && made.Still
@@ -128,34 +128,35 @@ func (o *move) notePaused() bool {
 	return paused
 }
 
-// standbyPatience is how long a guest whose copy is complete waits for a QEMU to be ready
-// for it. Without one it stands still for as long as a QEMU takes to start.
+// standbyTimeout is how long a fully copied guest waits for the standby QEMU. Without a standby,
+// the downtime includes starting QEMU.
 const standbyPatience = 5 * time.Second
 
-// awaited says whether the other node is ready for a guest that was complete there since
-// then, as far as it will be.
+// isStandbyWaitOver reports whether to stop waiting for the standby: it is ready, the guest cannot
+// have one, or it has not failed and standbyTimeout has passed since synced.
 func (o *move) awaited(synced time.Time) bool {
 	said, _ := o.Commands.Exchange.Said()
 	return said.Standbys[o.guest.ID].State == api.StandbyReady || o.guest.Spec().NoStandby() != "" || time.Since(synced) > standbyPatience && o.standbyFailure() == ""
 }
 
-// standbyRetried is how long it takes until the other node has tried again to start a standby.
+// standbyRetryTimeout is long enough for the destination to retry starting a failed standby.
 const standbyRetried = 35 * time.Second
 
-// standbyFailure returns why the guest's standby does not start, or "". The QEMU that is to take the
-// guest would fail in the same way, when it is too late to keep the guest here.
+// standbyFailure returns why the guest's standby does not start, or "". The QEMU that takes over
+// the guest would fail in the same way, when it is too late to keep the guest here.
 func (o *move) standbyFailure() string {
 	said, _ := o.Commands.Exchange.Said()
 	switch standby := said.Standbys[o.guest.ID]; {
 	case standby.State == api.StandbyReady, o.guest.Spec().NoStandby() != "":
 		o.noStandby = ""
-	case strings.HasPrefix(standby.Reason, records.StandbyFailed): // it holds through the next attempt
+	case strings.HasPrefix(standby.Reason, records.StandbyFailed): // remembered during the next attempt
 		o.noStandby = standby.Reason
 	}
 	return o.noStandby
 }
 
-// follow does what the stopping rule says after a round; done: the guest can be handed over.
+// applyRound passes a completed round to the convergence rule and acts on the verdict. It reports
+// whether the switchover can begin.
 func (o *move) follow(rule *migrate.Convergence, last checkpoint.Report) (done bool, err error) {
 	slowdown, allowed := rule.Slowdown(), rule.Allowed()
 	verdict := rule.Next(migrate.Round{Bytes: last.Memory, Span: last.Span, Sent: last.Sent, Waited: last.Waited, Pause: last.Pause - last.Held, Rate: last.Rate})
@@ -182,7 +183,7 @@ func (o *move) warn(text string) {
 	o.tell(o.said)
 }
 
-// tellCopy says how far the copy is: first the disks, then the memory.
+// reportCopyProgress reports the progress of the disk copy and of the memory copy that follows it.
 func (o *move) tellCopy(now state.State) {
 	view := replication.View(now, true)
 	o.said.Progress, o.said.RemainingSeconds = view.Progress, view.RemainingSeconds
@@ -203,7 +204,7 @@ func (o *move) tellCopy(now state.State) {
 	o.tell(o.said)
 }
 
-// countSent notes what was sent of the guest's memory for this move.
+// countSent records how many bytes of memory this migration has sent.
 func (o *move) countSent() {
 	if o.handed != nil {
 		sent := o.handed.Progress().Bytes
@@ -217,7 +218,8 @@ func (o *move) setPace(pace *checkpoint.Pace) {
 
 func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
 
-// standStill pauses a running guest for its move; whoever ends the move continues it.
+// pauseForMigration pauses a running guest for the whole migration. The node that finalizes the
+// migration unpauses it.
 func (o *move) standStill(ctx context.Context) error {
 	g := o.guest
 	g.Op.Lock()

@@ -14,10 +14,11 @@ import (
 	"vmctl/vm"
 )
 
-// Keep ends moves of this node's guests, made here or there, until ctx ends. None waits for
-// another one's disks.
+// Run finalizes the migrations of guests that this node owns, whichever node started them, until
+// ctx is done. Guests are finalized concurrently, so none waits for another's disks to be flushed.
+// Run also returns displaced disks to their users' files.
 func (m *Migration) Keep(ctx context.Context) {
-	var ending sync.Map // UUIDs
+	var ending sync.Map // UUIDs being finalized
 	var parts sync.WaitGroup
 	defer parts.Wait()
 	parts.Go(func() { (&DiskMover{Commands: m.Commands}).KeepReturning(ctx) })
@@ -39,9 +40,10 @@ func (m *Migration) Keep(ctx context.Context) {
 	})
 }
 
-// hasArrived says whether a move has ended, here or there, and the guest is to get back what
-// its user wants. One that does not start here needs that all the more: else nobody could
-// change what keeps it from starting. A frozen one answers nobody.
+// needsFinalizing reports whether a migration has ended with this node as the owner, so that the
+// guest's own settings can be restored. That includes a guest that fails to start: the user could
+// not otherwise change what keeps it from starting. It excludes a frozen guest, whose QEMU does not
+// respond.
 func hasArrived(now state.State) bool {
 	if now.Record.Move == nil || !now.Mine() || now.Taking != nil || !now.Leased() {
 		return false
@@ -50,10 +52,11 @@ func hasArrived(now state.State) bool {
 	return now.Running() || !now.Wanted() || fails
 }
 
-// giveBack has a guest be again what its user wants.
+// finalize ends a migration: it restores the guest's protection level and run state and clears the
+// migration record.
 func (m *Migration) giveBack(g *guest.Guest) error {
-	// The node that it has left deletes its disks then: what was written there has to be as
-	// durable here. Whoever wants something of the guest does not wait for that.
+	// The source then deletes an unprotected guest's disks, so the copy here must be durable first.
+	// Flush before taking the lock, so that other commands do not wait.
 	before := g.Now()
 	if made := before.Record.Move; made != nil && made.From != m.Commands.Node && made.Protection.Level == vm.ProtectNone {
 		if err := flushDisks(g); err != nil {
@@ -81,12 +84,13 @@ func (m *Migration) giveBack(g *guest.Guest) error {
 	return m.protectAs(ctx, g, func(r *records.Guest) {
 		r.Spec.Protection, r.Move, r.Single = made.Protection, nil, single
 		if made.From != m.Commands.Node && r.Spec.Recovery.Home == made.From && !made.Away {
-			r.Spec.Recovery.Home = m.Commands.Node // where its user has put it
+			r.Spec.Recovery.Home = m.Commands.Node // the user chose this node
 		}
 	}, made.Protection.Level)
 }
 
-// letGoOn continues a guest that was paused to be moved. Its user may have done so already.
+// resumeAfterMigration unpauses a guest that was paused for its migration, unless the user already
+// has.
 func (m *Migration) letGoOn(g *guest.Guest, made *records.Move) error {
 	now := g.Now()
 	if paused := now.Record.Paused; !made.Still || paused == nil || !*paused || !now.Running() {
@@ -98,7 +102,7 @@ func (m *Migration) letGoOn(g *guest.Guest, made *records.Move) error {
 	return err
 }
 
-// flushDisks has the host's disks hold all that was written to the guest's.
+// flushDisks syncs the guest's disk files to stable storage.
 func flushDisks(g *guest.Guest) (err error) {
 	for _, d := range g.Spec().Disks {
 		file, failed := os.Open(g.Disk(d).Path)
@@ -110,15 +114,15 @@ func flushDisks(g *guest.Guest) (err error) {
 	return err
 }
 
-// awaitMoved gives a guest that was moved here the moment until it has what its user wants.
+// awaitFinalized waits briefly until the migration of a guest that has just arrived here is
+// finalized.
 func awaitMoved(ctx context.Context, g *guest.Guest, node string) {
 	ctx, cancel := context.WithTimeout(ctx, moveAsk)
 	defer cancel()
 	_ = g.Await(ctx, func(s *state.State) bool { return s.Record.Move == nil || s.Record.Move.From == node })
 }
 
-// refuseMoved refuses what cannot be done to a guest while it is moved, and has not got back
-// what its user wants.
+// refuseIfMigrating returns an error if the guest has a migration that is not finalized.
 func refuseMoved(verb string, g *guest.Guest, node string) error {
 	now := g.Now()
 	made := now.Record.Move
@@ -127,7 +131,7 @@ func refuseMoved(verb string, g *guest.Guest, node string) error {
 		return nil
 	case made.From == node:
 		return api.Errorf(api.Conflict, "%s %s: it is being moved to the other node", verb, g.Name()).WithHint("Try again when it is there.")
-	case now.Failure != "": // of its takeover, which is tried again
+	case now.Failure != "": // resuming failed and will be retried
 		return api.Errorf(api.Conflict, "%s %s: it was moved here, and does not continue yet: %s", verb, g.Name(), now.Failure).
 			WithHint("First stop it with `vmctl vm stop %s`.", g.Name())
 	}

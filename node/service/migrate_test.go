@@ -9,8 +9,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestMoveToTheReleased: an agent that knows of no moves would leave a guest that stood
-// still for one paused, and cannot run one whose memory follows.
+// TestRequiredFlags covers migration to an agent that predates migration support. Such an agent
+// would not unpause a guest migrated with --mode stop, and cannot receive a post-copy migration.
 func TestMoveToTheReleased(t *testing.T) {
 	for _, c := range []struct {
 		mode, level   string
@@ -30,7 +30,7 @@ func TestMoveToTheReleased(t *testing.T) {
 	}
 }
 
-// TestEmptyingHasTheDefaults: maintenance tries as hard as `vmctl migrate` does.
+// TestDrainUsesMigrateDefaults checks that draining a node uses the same limits as `vmctl migrate`.
 func TestEmptyingHasTheDefaults(t *testing.T) {
 	got, want := emptyOptions, api.MigrationOptions{Mode: api.MovePrecopy, DowntimeSeconds: 0.1, MaxDowntimeSeconds: 2, MaxSlowdown: 0.5}
 	if err := got.Check(); err != nil || got != want {

@@ -20,10 +20,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// A guest that is off is moved without being started: what the other node lacks of its
-// disks is copied, then the guest is given away. Until then nothing here has changed.
-
-// moveOff moves it.
+// runOffline migrates a stopped guest without starting it. It copies the disk data that the
+// destination lacks, then transfers ownership. Nothing on this node changes before the transfer.
 func (o *move) moveOff(ctx context.Context, options api.MigrationOptions) error {
 	o.said.Stopped = true
 	o.enter(migrate.Reservation)
@@ -46,7 +44,8 @@ func (o *move) moveOff(ctx context.Context, options api.MigrationOptions) error 
 	return o.awaitOwned(context.WithoutCancel(ctx))
 }
 
-// keepOff has the guest stay off while it is moved, and notes what it gets back.
+// reserveOffline keeps the guest stopped during the migration and records the protection that it
+// gets afterwards.
 func (o *move) keepOff(ctx context.Context, protect bool) error {
 	g := o.guest
 	g.Op.Lock()
@@ -90,8 +89,8 @@ func errStarts(g *guest.Guest) error {
 		WithHint("Try again when it runs, or stop it first with `vmctl vm stop %s`.", g.Name())
 }
 
-// copyOff brings the other node what it lacks, until somebody wants the guest, or it is
-// gone.
+// copyOffline copies the disk data that the destination lacks. It aborts if the guest is started,
+// removed or taken over.
 func (o *move) copyOff(ctx context.Context, bound time.Duration) error {
 	if bound > 0 {
 		var cancel context.CancelFunc
@@ -99,7 +98,8 @@ func (o *move) copyOff(ctx context.Context, bound time.Duration) error {
 		defer cancel()
 	}
 	o.enter(migrate.PreCopy)
-	// With ledgers a resync costs what changed, and it checks the seals of both copies.
+	// With ledgers, a resync copies only what changed and verifies the seals of both copies, so it
+	// is never skipped.
 	if said, _ := o.Commands.Exchange.Said(); !said.Ledgers && !o.mayBeEdited() && o.hasAll(ctx) && o.growPeer(ctx) {
 		return nil
 	}
@@ -138,7 +138,7 @@ func (o *move) mayBeEdited() bool {
 	})
 }
 
-// hasAll says whether the other node has a complete replica of the guest.
+// isReplicaCurrent reports whether the destination has an up-to-date replica of the guest.
 func (o *move) hasAll(ctx context.Context) (all bool) {
 	if o.guest.Spec().Protection.Level == vm.ProtectNone {
 		return false
@@ -151,8 +151,8 @@ func (o *move) hasAll(ctx context.Context) (all bool) {
 	return err == nil && all
 }
 
-// growPeer has the peer catch up on resizes that it missed while the guest was off, and
-// reports whether its replica has the guest's disks at their present sizes.
+// growPeer applies the resizes that the peer missed while the guest was stopped. It reports whether
+// the replica now has all of the guest's disks at their current sizes.
 func (o *move) growPeer(ctx context.Context) bool {
 	if said, _ := o.Commands.Exchange.Said(); !said.Grows {
 		return true // a resize is refused with such a peer
@@ -167,7 +167,7 @@ func (o *move) growPeer(ctx context.Context) bool {
 	return err == nil
 }
 
-// awaitOwned waits until the other node has taken the guest over.
+// awaitOwned waits until the destination has taken the guest over.
 func (o *move) awaitOwned(ctx context.Context) error {
 	if o.away {
 		return nil
@@ -191,17 +191,17 @@ func (o *move) awaitOwned(ctx context.Context) error {
 	}
 }
 
-// unneeded sees to it that nobody counts on the other node's replica of a guest that stays
-// here and has no protection: it is about to be deleted.
+// detachReplica stops relying on the peer's replica of a stopped, unprotected guest that stays on
+// this node, because that replica is about to be deleted.
 func (m *Migration) unneeded(ctx context.Context, g *guest.Guest, from string) error {
-	if from != m.Commands.Node || g.IsRunning() { // who ends its mirrors does it
+	if from != m.Commands.Node || g.IsRunning() { // a running guest detaches when its mirrors stop
 		return nil
 	}
 	return errors.Join(g.Detach(ctx, m.Commands.Core), g.Protect.Stays())
 }
 
-// room is why the other node has no room for the disks of a guest of which it has no
-// replica; empty: it has.
+// checkDiskSpace returns why the disks of a guest without a replica do not fit on the destination,
+// or "". It also sets diskBytes.
 func (o *move) room(ctx context.Context, free int64) string {
 	if o.guest.Spec().Protection.Level != vm.ProtectNone {
 		return ""
@@ -221,8 +221,8 @@ func (o *move) room(ctx context.Context, free int64) string {
 	return fmt.Sprintf("its disks take %v, but node %s has only %v free", vm.Size(o.takes), o.said.To, vm.Size(free))
 }
 
-// refuseCopying refuses what would change the disks of a guest that is off while they are
-// copied to the other node.
+// refuseIfMigratingOffline returns an error during an offline migration, when the guest's disks
+// must not change.
 func refuseCopying(verb string, g *guest.Guest) error {
 	if !g.Now().Copying {
 		return nil

@@ -11,8 +11,7 @@ import (
 	"vmctl/node/guest"
 )
 
-// List implements api.Machines: the owner's own word for its guests where it
-// can be had.
+// List implements api.Machines. The peer's guests are described by the peer if it is reachable.
 func (c *Commands) List(ctx context.Context) ([]api.VM, error) {
 	guests := c.Guests.List()
 	var theirs map[string]api.VM
@@ -33,11 +32,12 @@ func (c *Commands) List(ctx context.Context) ([]api.VM, error) {
 
 type fromPeer struct{}
 
-// FromPeer marks the requests of the peer's agent. List answers them without asking the peer back.
+// FromPeer marks ctx as a request from the peer's agent. List answers such requests without
+// querying the peer in turn.
 func FromPeer(ctx context.Context) context.Context { return context.WithValue(ctx, fromPeer{}, true) }
 
-// peersView is what the peer says of its guests, by UUID; empty if it cannot be
-// asked.
+// peerVMs returns the peer's description of its own guests by UUID. The map is empty if the peer is
+// unreachable.
 func (c *Commands) peersView(ctx context.Context) map[string]api.VM {
 	views := map[string]api.VM{}
 	if !c.Core.PeerHeard() {
@@ -48,7 +48,7 @@ func (c *Commands) peersView(ctx context.Context) map[string]api.VM {
 	peer := c.PeerClient()
 	defer peer.Close()
 	if said, _ := c.Exchange.Said(); said.Lists {
-		list, _ := peer.VMs(ctx) // without an answer its guests are shown as unknown
+		list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
 		for _, v := range list {
 			if v.Owner == v.Node {
 				views[v.UUID] = v
@@ -62,7 +62,7 @@ func (c *Commands) peersView(ctx context.Context) map[string]api.VM {
 		}
 		v, err := peer.VM(ctx, g.ID)
 		if err != nil && api.AsError(err).Code == api.NotFound {
-			continue // it has not heard of the guest yet
+			continue // the peer does not know the guest yet
 		}
 		if err != nil {
 			break
@@ -106,7 +106,7 @@ func (c *Commands) Events(ctx context.Context, filter api.EventFilter) iter.Seq2
 	return c.Journal.Events(ctx, filter)
 }
 
-// errEnough ends a stream that nobody reads any more.
+// errStopIteration ends an event stream whose consumer has stopped reading.
 var errEnough = errors.New("no more events are wanted")
 
 func peersEvents(ctx context.Context, c *Commands, filter api.EventFilter) iter.Seq2[api.Event, error] {

@@ -15,7 +15,7 @@ import (
 	"vmctl/vm"
 )
 
-// StopBound is how long a guest has to shut itself down, unless the user says otherwise.
+// DefaultStopTimeout is how long a guest has to shut down if the user gives no timeout.
 const StopBound = time.Minute
 
 // Act implements api.Operator.
@@ -62,8 +62,8 @@ func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option a
 	return v, nil
 }
 
-// refuseFrozen refuses at once what a guest whose lease has ended cannot do: its QEMU
-// answers nobody.
+// refuseIfFrozen returns an error if the guest is frozen because its lease has expired. Its QEMU
+// would not respond, so the operation fails early.
 func refuseFrozen(ctx context.Context, g *guest.Guest, what string) error {
 	if !isFrozen(ctx, g) {
 		return nil
@@ -77,9 +77,9 @@ func isFrozen(ctx context.Context, g *guest.Guest) bool {
 	return m != nil && IsFrozen(ctx, m.Guard())
 }
 
-// start wants the guest to run and waits until it does.
+// start marks the guest as wanted and waits until it runs.
 func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warnings []string, err error) {
-	if g.IsRunning() && g.IsWanted() { // else it takes back a stop that its user broke off
+	if g.IsRunning() && g.IsWanted() { // otherwise this undoes an interrupted stop
 		return nil, api.Errorf(api.Conflict, "start %s: it is running", g.Name())
 	}
 	if err := refuseCopying("start", g); err != nil {
@@ -91,7 +91,8 @@ func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warni
 	if err := c.leaseable(ctx, g); err != nil {
 		return nil, err
 	}
-	// What follows the end before is decided by the wish of then, not by this one.
+	// The previous exit must be handled according to the desired state at that time, not this
+	// request.
 	if err := g.AwaitSettled(ctx); err != nil {
 		return nil, err
 	}
@@ -106,8 +107,8 @@ func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warni
 	return warnings, c.awaitUp(ctx, g, wanted, guest.StartBound)
 }
 
-// orderStart marks a guest as wanted if admit allows it. Concurrent starts are admitted one
-// after the other, so that two guests are not promised the same memory.
+// orderStart marks a guest as wanted if admit allows it. Concurrent starts are admitted one at a
+// time, so that two guests are not promised the same memory.
 func (c *Commands) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
 	c.starts.Lock()
 	defer c.starts.Unlock()
@@ -119,8 +120,8 @@ func (c *Commands) orderStart(ctx context.Context, g *guest.Guest, admit func() 
 	return g.SetRun(ctx, true)
 }
 
-// awaitUp waits until a guest that the user started runs. The wish of one that
-// failed is taken back, unless it stood before: then it is tried on.
+// awaitStarted waits until a guest that the user started is running. If the start fails, the guest
+// is marked as stopped again, unless it was already wanted; then the agent keeps retrying.
 func (c *Commands) awaitUp(ctx context.Context, g *guest.Guest, wanted bool, bound time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
@@ -140,7 +141,8 @@ func (c *Commands) awaitUp(ctx context.Context, g *guest.Guest, wanted bool, bou
 	return api.Errorf(api.Failed, "start %s: %s", g.Name(), failure)
 }
 
-// leaseable waits a moment for a lease and says what is missing.
+// awaitLease waits briefly for the guest's lease, and returns an error with the reason if none is
+// granted.
 func (c *Commands) leaseable(ctx context.Context, g *guest.Guest) error {
 	wait, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -160,9 +162,9 @@ func (c *Commands) leaseable(ctx context.Context, g *guest.Guest) error {
 	}
 }
 
-// stop wants the guest to be stopped. The wish is stored first: if this host
-// dies meanwhile, the peer does not revive the guest. A guest that does not shut down is
-// ended by force, which is a warning: what it had not written is lost.
+// stop shuts the guest down. The desired state is stored first, so that the peer does not restart
+// the guest if this host dies meanwhile. A guest that does not shut down in time is killed, with a
+// warning, because its unwritten data is lost.
 func (c *Commands) stop(ctx context.Context, g *guest.Guest, bound time.Duration) (warnings []string, err error) {
 	if bound == 0 {
 		bound = StopBound
@@ -184,15 +186,15 @@ func (c *Commands) kill(ctx context.Context, g *guest.Guest, _ time.Duration) er
 	return c.bringDown(ctx, g, "kill", func(ctx context.Context, m *state.Machine) error { return m.Kill(ctx) })
 }
 
-// knownBound is how long a stop waits to know whether anything runs.
+// stateKnownTimeout is how long a stop waits to learn whether the guest has a QEMU process.
 const knownBound = time.Second
 
-// bringDown wants the guest to be off and has end see to it. What is being started is
-// ended when it has come up, whoever still waits for that.
+// bringDown marks the guest as stopped and calls terminate on its QEMU. A guest that is starting is
+// terminated once it is up, even if the client has disconnected by then.
 func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, word string, end func(context.Context, *state.Machine) error) error {
 	known, cancel := context.WithTimeout(ctx, knownBound)
 	defer cancel()
-	_ = g.Await(known, func(s *state.State) bool { return s.Known }) // for what was just made, or what an earlier agent left
+	_ = g.Await(known, func(s *state.State) bool { return s.Known }) // unknown just after creation or an agent restart
 	if now := g.Now(); !now.Running() && !now.Rising() && !now.Wanted() {
 		return api.Errorf(api.Conflict, "%s %s: it is already stopped", word, g.Name())
 	}
@@ -244,7 +246,7 @@ func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool
 		return api.VM{}, promoteError(g.Name(), confirmPeerOff, c.Members.Named(api.AsError(err).Message), err)
 	}
 	name = g.Name()
-	c.Planner.Tell(scheduler.Ordered{ID: ha.GuestID(g.ID)}) // who takes it here wants it to run
+	c.Planner.Tell(scheduler.Ordered{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
 	c.Journal.Record(events.Warning, "promoted-by-hand", name, fmt.Sprintf("a user took %s over by hand and confirmed that the peer is off", name))
 	ctx, cancel := context.WithTimeout(ctx, guest.StartBound)
 	defer cancel()
@@ -255,7 +257,7 @@ func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool
 	return c.view(ctx, g), nil
 }
 
-// promoteError adds to a refusal of the core which guest it is about and what to do.
+// promoteError adds the guest's name and a hint to the lease core's refusal.
 func promoteError(name string, confirmed bool, reason string, err error) error {
 	e := *api.AsError(err)
 	e.Message = "promote " + name + ": " + reason

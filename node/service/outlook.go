@@ -11,7 +11,8 @@ import (
 	"vmctl/vm"
 )
 
-// Outlook implements api.Forecaster.
+// Forecaster predicts what happens to each guest if a node or the witness is lost. It implements
+// api.Forecaster.
 type Outlook struct{ Commands *Commands }
 
 // Without implements api.Forecaster.
@@ -52,7 +53,8 @@ func (o Outlook) Without(ctx context.Context, lost string, here bool) ([]api.Out
 	return list, nil
 }
 
-// of adds to who may run a guest how it would be started.
+// predict extends the lease core's prediction of who may run a guest with how the guest would be
+// started.
 func (o Outlook) of(v api.VM, decided ha.Outlook, status api.Status) api.Outlook {
 	c := o.Commands
 	out := api.Outlook{VM: v.Name, Fate: string(decided.Fate), Node: c.Node, Reason: c.Members.Named(decided.Reason)}

@@ -12,8 +12,8 @@ import (
 	"vmctl/vm"
 )
 
-// setPaused pauses a running guest, or lets it go on. The peer hears of it first: a
-// takeover a moment later is from a checkpoint of before.
+// setPaused pauses or unpauses a running guest. The peer is told first, because a failover shortly
+// afterwards would resume from a checkpoint taken before the change.
 func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (warnings []string, err error) {
 	word, act := "unpause", (*state.Machine).Unpause
 	if paused {
@@ -39,8 +39,8 @@ func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (
 	return warnings, err
 }
 
-// keepsStill notes, where a guest stands still for its move, that its user wants it paused
-// afterwards, too.
+// keepPausedAfterMigration records that a guest that was paused for a migration must stay paused
+// afterwards, because the user has paused it too.
 func keepsStill(g *guest.Guest) error {
 	if made := g.Now().Record.Move; made == nil || !made.Still {
 		return nil
@@ -48,10 +48,10 @@ func keepsStill(g *guest.Guest) error {
 	return g.Write(func(r *records.Guest) { move := *r.Move; move.Still = false; r.Move = &move })
 }
 
-// compareBound is how long an answer waits for the peer to know of it.
+// syncTimeout is how long a command waits for the peer to learn of a change.
 const compareBound = 2 * time.Second
 
-// compareNow has both nodes know the same, if the peer is there.
+// syncWithPeer exchanges records with the peer now. It fails if the peer is unreachable.
 func (c *Commands) compareNow(ctx context.Context) error {
 	if !c.Core.PeerHeard() {
 		return errors.New("the peer is silent")

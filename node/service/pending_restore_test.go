@@ -10,7 +10,8 @@ import (
 	"vmctl/node/state/statetest"
 )
 
-// The next start takes spec and disks from the restore, and would undo any change.
+// TestPendingRestoreBlocksDiskChanges checks that disks cannot be changed while a restore is
+// pending. The next start takes the spec and disks from the restore, which would undo the change.
 func TestDisksStayWhileARestoreIsPending(t *testing.T) {
 	on := statetest.New(t, "a")
 	on.Change(func(s *state.State) { s.Known, s.Owner, s.Record.Run = true, "a", false })

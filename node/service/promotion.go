@@ -14,8 +14,8 @@ import (
 	"vmctl/vm"
 )
 
-// promotion is how a person can have a guest run here that does not run as far as this
-// node can tell, and that nobody starts by himself; nil: there is nothing to order.
+// promotionAdvice returns how an operator can run a guest here that appears to be down and will not
+// start automatically. It returns nil if no promotion is needed or possible.
 func promotion(ctx context.Context, c *Commands, g *guest.Guest) *api.Promotion {
 	now := g.Now()
 	if !now.Wanted() || now.Record.Spec.Protection.Level == vm.ProtectNone {
@@ -47,8 +47,9 @@ func promotion(ctx context.Context, c *Commands, g *guest.Guest) *api.Promotion 
 	return order
 }
 
-// cutOff says so if nobody answers this node: then its own network is the likeliest to have
-// failed, and the guests run where they were.
+// isolationWarning returns a warning if this node reaches neither the peer nor the witness, or "".
+// In that case its own network has most likely failed, and the guests are still running on the
+// peer.
 func cutOff(core ha.Status, node, peer string) string {
 	if core.Cluster.Witness == "" || !raisedOfNode(core, ha.AlarmPeer) || !raisedOfNode(core, ha.AlarmWitness) {
 		return ""
@@ -56,10 +57,10 @@ func cutOff(core ha.Status, node, peer string) string {
 	return fmt.Sprintf("%s hears neither %s nor the witness, so it may be %s that is cut off", node, peer, node)
 }
 
-// ownCost says what a guest loses that is to go on without a lease on the host that owned
-// it last. alone: a second voter knows that the peer's replica is outdated, so that the peer
-// has not taken it over since. Otherwise nobody here knows whether it did; then its epoch is
-// higher, and its guest is the one that stays.
+// ownerPromotionCost describes what a guest loses if its last owner runs it without a lease.
+// peerOutdated means that a second voter knows the peer's replica is outdated, so the peer cannot
+// have taken over. Otherwise this node cannot know; if the peer did take over, its epoch is higher
+// and its copy wins.
 func ownCost(name, peer string, frozen, alone bool) string {
 	cost := name + " boots from its own disks, and loses nothing that it had written"
 	if frozen {
@@ -71,12 +72,12 @@ func ownCost(name, peer string, frozen, alone bool) string {
 	return fmt.Sprintf("%s, unless it has run on %s since. Then %s has the newer data: switch %s on instead, for it ends this copy when it is back", cost, peer, peer, peer)
 }
 
-// PromoteCommand is what a user types to promote a guest.
+// PromoteCommand returns the command line that promotes a guest.
 func PromoteCommand(name string) string { return "vmctl ha promote " + name + " --confirm-peer-off" }
 
-// ByHand says whether only a person can have a guest run: it stands still for want of a
-// lease that nobody is left to confirm, or its owner is silent and the core does not take
-// it over for a reason that lasts.
+// needsManualPromotion reports whether only an operator can get a guest running. Either its lease
+// has expired and no voter is left to renew it, or its owner is unreachable and a persistent
+// condition blocks the failover.
 func ByHand(core ha.Status, id ha.GuestID) bool {
 	raised := func(kind ha.AlarmKind) bool {
 		return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind, Guest: id})
@@ -91,8 +92,8 @@ func ByHand(core ha.Status, id ha.GuestID) bool {
 	return i >= 0 && Lasts(core.Guests[i].Verdict)
 }
 
-// Lasts says whether a standby's verdict does not change by itself, while the owner is
-// silent.
+// IsPersistentVerdict reports whether a secondary's verdict will stay the same for as long as the
+// owner is unreachable.
 func Lasts(verdict ha.Verdict) bool {
 	switch verdict {
 	case ha.NoThirdVote, ha.OwnerUnleased, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerUnheard, ha.FenceFailed:
@@ -105,9 +106,10 @@ func raisedOfNode(core ha.Status, kind ha.AlarmKind) bool {
 	return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind})
 }
 
-// costOf says what a guest loses that is promoted from a replica. outdated: its owner
-// went on without the replica. silent is when that owner was heard last, if it is known
-// and the replica had everything until then; nobody here knows what the owner did later.
+// replicaPromotionCost describes what a guest loses if it is promoted from its replica. outdated
+// means that the owner continued without the replica. lastSeen is when the owner was last
+// reachable, or zero if that is unknown or the replica was already behind. This node cannot know
+// what the owner did later.
 func costOf(name, owner string, from records.Fallback, outdated bool, silent, now time.Time) string {
 	of := from.Time
 	if of.IsZero() {

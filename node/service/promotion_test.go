@@ -10,7 +10,7 @@ import (
 	"vmctl/node/records"
 )
 
-// TestCostOfAPromotion: what is lost is said as a user would put it.
+// TestReplicaPromotionCost checks the description of what each kind of fallback loses.
 func TestCostOfAPromotion(t *testing.T) {
 	now := time.Date(2026, 3, 4, 5, 6, 0, 0, time.Local)
 	at := now.Add(-time.Minute)
@@ -34,8 +34,8 @@ func TestCostOfAPromotion(t *testing.T) {
 	}
 }
 
-// TestCostOnItsOwnHost: nothing is said to be lost only if the peer cannot have run the
-// guest while this host was away.
+// TestOwnerPromotionCost checks that "loses nothing" is unconditional only if the peer cannot have
+// run the guest while this host was unreachable.
 func TestCostOnItsOwnHost(t *testing.T) {
 	for _, frozen := range []bool{false, true} {
 		for _, outdated := range []bool{false, true} {
@@ -47,7 +47,8 @@ func TestCostOnItsOwnHost(t *testing.T) {
 	}
 }
 
-// TestByHand: a command is offered only where nobody else will have the guest run.
+// TestNeedsManualPromotion checks that promotion is offered only if the guest will not start
+// automatically.
 func TestByHand(t *testing.T) {
 	peer, witness := ha.AlarmStatus{Kind: ha.AlarmPeer}, ha.AlarmStatus{Kind: ha.AlarmWitness}
 	frozen, left := ha.AlarmStatus{Kind: ha.AlarmLeaseOut, Guest: "g"}, ha.AlarmStatus{Kind: ha.AlarmNotTaken, Guest: "g"}
@@ -73,7 +74,8 @@ func TestByHand(t *testing.T) {
 	}
 }
 
-// TestCutOff: only a host that hears nobody is told to look at its own network first.
+// TestIsolationWarning checks that only a host that reaches no voter is told to suspect its own
+// network.
 func TestCutOff(t *testing.T) {
 	peer, witness := ha.AlarmStatus{Kind: ha.AlarmPeer}, ha.AlarmStatus{Kind: ha.AlarmWitness}
 	for name, c := range map[string]struct {

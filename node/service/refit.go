@@ -9,15 +9,16 @@ import (
 	"vmctl/vm"
 )
 
-// Refit is what a guest is to be.
+// SpecChange is a requested change to a guest's spec.
 type Refit struct {
 	Spec vm.Spec
-	// Around makes or puts away the files of disks that come or go, before and after the change; nil:
-	// there must be none.
+	// Wrap creates or removes the files of added or removed disks, before or after it calls change
+	// to apply the spec. If Wrap is nil, the set of disks must not change.
 	Around func(complete vm.Spec, change func() error) (warnings []string, err error)
 }
 
-// Equip gives a new guest what it gets unasked, as far as the other node knows that.
+// WithNewGuestDefaults applies the defaults for new guests (see vm.Equip), unless the peer is not
+// known to support them.
 func (b Beside) Equip(spec vm.Spec) vm.Spec {
 	if _, paired := b.Members.Peer(); paired {
 		if said, _ := b.Exchange.Said(); said.Understands(vm.Equip(vm.Spec{})) != nil {
@@ -27,14 +28,15 @@ func (b Beside) Equip(spec vm.Spec) vm.Spec {
 	return vm.Equip(spec)
 }
 
-// AdmitDisks refuses new disks that the hosts have no room for.
+// AdmitDisks returns an error if new disks do not fit on this host or, if replicated, on the peer.
 func (b Beside) AdmitDisks(spec vm.Spec, images vm.Images, force bool) ([]string, error) {
 	return b.admitDisks(spec, images, force)
 }
 
-// mayRefit says why the guest cannot get other hardware at present.
+// checkHardwareChange returns an error if the guest's hardware cannot be changed in its current
+// state.
 func (b Beside) mayRefit(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
-	m, err := g.Risen(ctx) // one that is being started has the old hardware
+	m, err := g.Risen(ctx) // a starting guest still has the old hardware
 	if err != nil || m == nil && len(old.Disks) == len(spec.Disks) {
 		return err
 	}

@@ -21,18 +21,18 @@ import (
 	"vmctl/vm"
 )
 
-// Register takes back guests whose files are here although this node does not know them:
-// its database is lost, or somebody has put them here. It deletes nothing.
+// Registrar registers guests whose files are on this node but that are missing from its database,
+// because the database was lost or the files were copied here. It never deletes files.
 type Register struct {
 	Commands *Commands
 	Alarms   *events.Alarms
 }
 
-// found is the directory of a guest that is not known, or of which nobody is the owner.
+// orphanDir is the directory of a guest that is unknown or has no owner.
 type found struct {
 	api.Unregistered
 	label records.Label
-	known *guest.Guest // the peer has told of it
+	known *guest.Guest // set if the peer has sent its record
 }
 
 const (
@@ -40,10 +40,10 @@ const (
 	registerEvery     = 5 * time.Second
 )
 
-// Keep has the guests' directories say what they are, and raises an alarm while one is
-// here that nobody knows, until ctx ends.
+// Run keeps the labels in the guest directories up to date, and raises an alarm while a directory
+// belongs to no known guest. It returns when ctx is done.
 func (r *Register) Keep(ctx context.Context) {
-	before := map[string]bool{} // what is only on its way is not there twice
+	before := map[string]bool{} // require two scans in a row, to skip transient states
 	task.Every(ctx, registerEvery, func() {
 		r.Commands.Guests.Label(r.whose())
 		list, err := r.find()
@@ -62,7 +62,7 @@ func (r *Register) Keep(ctx context.Context) {
 	})
 }
 
-// whose says where this node is.
+// membership returns this node's cluster and peer, for guest labels.
 func (r *Register) whose() (w guest.Whose) {
 	record, id := r.Commands.Members.Current()
 	if id == nil {
@@ -86,7 +86,7 @@ func (r *Register) find() (list []found, err error) {
 		}
 		f.label, err = records.ReadLabel(f.Path)
 		if _, none := os.Stat(filepath.Join(f.Path, "disks")); err != nil && none != nil {
-			continue // it is no guest's
+			continue // not a guest directory
 		}
 		f.Name, f.Left = f.label.Spec.Name, f.label.Left != ""
 		switch {
@@ -104,7 +104,7 @@ func (r *Register) find() (list []found, err error) {
 	return list, nil
 }
 
-// isRecorded says whether there is a record of a guest, as while it is being removed.
+// isRecorded reports whether the database has a record of the guest, as it does during a removal.
 func (r *Register) isRecorded(id string) bool {
 	err := r.Commands.DB.View(func(tx *store.Tx) error {
 		_, err := records.Guests.Get(tx, id)
@@ -133,7 +133,7 @@ func (r *Register) Register(ctx context.Context, name string, option api.Registr
 	if err := r.askPeer(ctx, name, option.ConfirmPeerOff); err != nil {
 		return api.VM{}, err
 	}
-	f, err := r.named(name) // what the peer knows is known here, too
+	f, err := r.named(name) // the peer's records are known by now
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -144,11 +144,11 @@ func (r *Register) Register(ctx context.Context, name string, option api.Registr
 	if err != nil {
 		return api.VM{}, err
 	}
-	epoch, err := r.lastEpoch(ctx, f, option.ConfirmPeerOff) // last: what it says may change
+	epoch, err := r.lastEpoch(ctx, f, option.ConfirmPeerOff) // checked last, because the answer may change
 	if err != nil {
 		return api.VM{}, err
 	}
-	if err := r.own(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // the next one may be the peer's
+	if err := r.own(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // the peer may have used epoch+1
 		return api.VM{}, err
 	}
 	c.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s is known again, with its files in %s", g.Name(), f.Path))
@@ -158,14 +158,14 @@ func (r *Register) Register(ctx context.Context, name string, option api.Registr
 	return v, nil
 }
 
-// alone says that there is no other node to ask: none that answers, if its user has
-// confirmed that it is off. Silence by itself says nothing.
+// canSkipPeer reports whether there is no peer to consult: the node has none, or the peer is
+// unreachable and the user has confirmed that it is off. Being unreachable alone proves nothing.
 func (r *Register) alone(confirmed bool) bool {
 	_, paired := r.Commands.Members.Peer()
 	return !paired || confirmed && !r.Commands.Core.PeerHeard()
 }
 
-// askPeer has this node know what the peer knows.
+// fetchPeerRecords exchanges records with the peer, unless the peer can be skipped.
 func (r *Register) askPeer(ctx context.Context, name string, confirmed bool) error {
 	if r.alone(confirmed) {
 		return nil
@@ -204,8 +204,7 @@ func (r *Register) named(name string) (one found, err error) {
 	return one, api.Errorf(api.NotFound, "register %s: there are no files of such a guest", name).WithHint("`vmctl vm register` lists those that are here.")
 }
 
-// lastEpoch makes sure that no other host runs the guest, and is the last epoch that
-// anybody knows of.
+// lastEpoch verifies that no other host runs the guest, and returns the highest known epoch.
 func (r *Register) lastEpoch(ctx context.Context, f found, confirmed bool) (uint64, error) {
 	c, here := r.Commands, r.whose()
 	if f.known != nil && !r.alone(confirmed) {
@@ -232,8 +231,8 @@ func (r *Register) lastEpoch(ctx context.Context, f found, confirmed bool) (uint
 	return f.label.Epoch, nil
 }
 
-// regain makes this node the owner of a guest that was its own before it lost its database,
-// whatever there is of its files. Of any other guest it leaves the owner alone.
+// reclaim makes this node the owner of a guest that it owned before losing its database, whatever
+// the state of the guest's files. It does not change the owner of any other guest.
 func (r *Register) regain(ctx context.Context, name string) error {
 	g, err := r.Commands.Guests.Named(name)
 	if err != nil || g.Now().Owner != "" || !r.Commands.Core.PeerHeard() {
@@ -248,7 +247,8 @@ func (r *Register) regain(ctx context.Context, name string) error {
 	return r.own(ctx, f, g, epoch+2, false)
 }
 
-// guest is the one that the files make; nobody knows it yet, unless the peer has told of it.
+// buildGuest builds and validates the guest that a directory describes. The guest is not registered
+// yet, unless the peer has sent its record.
 func (r *Register) guest(ctx context.Context, f found, name string) (g *guest.Guest, warnings []string, err error) {
 	c := r.Commands
 	refuse := func(err error) error {
@@ -267,7 +267,7 @@ func (r *Register) guest(ctx context.Context, f found, name string) (g *guest.Gu
 		if record, _ := c.Members.Current(); !isMember(record, spec.Recovery.Home) {
 			spec.Recovery.Home = c.Node
 		}
-		if err := spec.ValidateChange(vm.Spec{}, host); err != nil { // the files that it was made from may be gone
+		if err := spec.ValidateChange(vm.Spec{}, host); err != nil { // its source images may be gone
 			return nil, nil, refuse(err)
 		}
 		tell()
@@ -288,16 +288,16 @@ func (r *Register) guest(ctx context.Context, f found, name string) (g *guest.Gu
 			return nil, nil, err
 		}
 	}
-	addresses, err := c.Both().Addresses("register", spec, nil, true) // it has had them before
+	addresses, err := c.Both().Addresses("register", spec, nil, true) // the guest already had these addresses
 	return g, addresses.Warnings, err
 }
 
-// own makes this node the owner of a guest that does not run.
+// takeOwnership makes this node the owner of a stopped guest.
 func (r *Register) own(ctx context.Context, f found, g *guest.Guest, epoch uint64, confirmed bool) error {
-	g.Op.Lock() // nobody starts it before the peer has heard of it
+	g.Op.Lock() // no start before the peer knows the new owner
 	defer g.Op.Unlock()
 	c, record := r.Commands, g.Now().Record
-	ctx = context.WithoutCancel(ctx) // from here on it is done whole
+	ctx = context.WithoutCancel(ctx) // must run to completion from here
 	if f.known == nil {
 		record.Epoch = epoch
 		err := c.DB.Update(func(tx *store.Tx) error {
@@ -334,12 +334,12 @@ func (r *Register) own(ctx context.Context, f found, g *guest.Guest, epoch uint6
 	return r.heard(ctx, g, epoch)
 }
 
-// heardBound is how long the peer has to hear of a new epoch: longer than any lease that
-// it may have had.
+// peerAckTimeout is how long the peer has to learn of a new epoch. It is longer than any lease that
+// the peer may have held.
 const heardBound = 40 * time.Second
 
-// heard waits until the peer knows that this node owns a guest. If it was about to take it
-// over, it does not any more.
+// awaitPeerAck waits until the peer knows that this node owns the guest, which cancels any failover
+// that the peer was about to start.
 func (r *Register) heard(ctx context.Context, g *guest.Guest, epoch uint64) error {
 	c := r.Commands
 	ctx, cancel := context.WithTimeout(ctx, heardBound)

@@ -23,8 +23,8 @@ func (a answer) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Header: http.Header{}, Body: io.NopCloser(strings.NewReader(string(a))), Request: r}, nil
 }
 
-// TestOwnerIsAsked: the lease core of a node that has just joined has heard nobody yet, and
-// the guest that it had may run on the other node.
+// TestRegisterAsksPeerForOwner checks that the peer is queried even if the lease core has not seen
+// it yet, as just after a join. The guest may be running on the peer.
 func TestOwnerIsAsked(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()

@@ -45,7 +45,7 @@ func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (repor
 	}
 	deleted, left := c.onPeer(g)
 	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Forget{ID: id, Guest: guest} })
-	if err != nil && api.AsError(err).Code != api.NotFound { // the core forgot it when this was tried before
+	if err != nil && api.AsError(err).Code != api.NotFound { // already forgotten by an earlier attempt
 		return report, err
 	}
 	if err := g.Remove(); err != nil {
@@ -61,7 +61,8 @@ func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (repor
 	return api.Removal{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
 }
 
-// onPeer lists what the other node deletes and leaves when it learns that a guest was removed.
+// peerRemovalFiles lists the files that the peer deletes, and those it leaves, when it learns of
+// the guest's removal.
 func (c *Commands) onPeer(g *guest.Guest) (deleted, left []api.RemovalFile) {
 	peer, paired := c.Members.Peer()
 	if !paired {
@@ -81,7 +82,7 @@ func (c *Commands) onPeer(g *guest.Guest) (deleted, left []api.RemovalFile) {
 	for _, d := range now.Record.Spec.Disks {
 		if _, here := now.Place.UserFile(d.Name); d.Path != "" && !here && g.Disk(d).Path != d.Path {
 			node := peer.Name
-			if !disk.Missing(d.Path) { // this node cannot tell whose file it is
+			if !disk.Missing(d.Path) { // this node cannot tell which node has the user's file
 				node = c.Node + " or " + peer.Name
 			}
 			left = append(left, api.RemovalFile{Node: node, Path: d.Path, What: "your file of disk " + d.Name + ", which may be outdated"})
@@ -90,9 +91,9 @@ func (c *Commands) onPeer(g *guest.Guest) (deleted, left []api.RemovalFile) {
 	return deleted, left
 }
 
-// endForRemoval sees to it that a guest does not run, and is not started any more. By
-// force one is ended; what an earlier agent left and this one has not adopted yet, a
-// frozen guest, ends when its files are removed.
+// stopForRemoval ensures that a guest is not running and will not be started. A running guest is
+// killed with force, and is an error without it. A QEMU that this agent has not adopted yet, such
+// as a frozen one, exits when its files are removed.
 func (c *Commands) endForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
 	if !force {
 		if err := refuseCopying("remove", g); err != nil {

@@ -43,7 +43,7 @@ func (c *Commands) ResizeDisk(ctx context.Context, name, diskName, size string, 
 	return v, nil
 }
 
-// resizeError says what was attempted.
+// resizeError adds the attempted operation to err, unless err maps to an API error.
 func resizeError(name, diskName string, err error) error {
 	var said *api.Error
 	if errors.As(specError(err), &said) {
@@ -104,7 +104,8 @@ func (c *Commands) resize(ctx context.Context, g *guest.Guest, diskName string, 
 	return warnings, nil
 }
 
-// changeable says why the guest's disks cannot be changed now.
+// checkDisksChangeable returns an error if the guest's disks cannot be changed in its current
+// state.
 func changeable(g *guest.Guest, verb string) error {
 	awaitAdopted(g)
 	now := g.Now()
@@ -126,17 +127,17 @@ func changeable(g *guest.Guest, verb string) error {
 	return refuseFilling(verb+" a disk of", g)
 }
 
-// awaitAdopted gives an agent that has just started a moment to find the guest's QEMU and to
-// get its first lease. A script's next command would be refused otherwise.
+// awaitAdopted gives an agent that has just started time to adopt the guest's QEMU and get its
+// first lease. Otherwise a script's next command would be refused.
 func awaitAdopted(g *guest.Guest) {
 	ctx, cancel := context.WithTimeout(context.Background(), moveAsk)
 	defer cancel()
 	_ = g.Await(ctx, func(s *state.State) bool { return s.Known && (!s.Running() || s.Deadline != 0) })
 }
 
-// growStopped makes a disk of a guest that does not run larger, here, in the spec,
-// and on the peer. A peer that is away does it when the guest is protected next, or
-// taken over: its copy is the same bytes until then, and the new part is empty.
+// growStopped enlarges a stopped guest's disk locally, in the spec and on the peer. An unreachable
+// peer catches up at the next resync or failover. That is safe because the existing data is
+// unchanged and the new range is empty.
 func (c *Commands) growStopped(ctx context.Context, g *guest.Guest, i int, sizes []records.DiskSize, size int64) error {
 	spec := g.Spec()
 	g.Ledger().Verify()
@@ -160,7 +161,8 @@ func (c *Commands) growStopped(ctx context.Context, g *guest.Guest, i int, sizes
 	return nil
 }
 
-// admitGrowth refuses what one of the hosts has no room for.
+// admitGrowth returns an error if either host lacks the space to enlarge the disk, or if the peer
+// is too old to enlarge its replica.
 func (c *Commands) admitGrowth(ctx context.Context, g *guest.Guest, i int, more int64, force bool) (warnings []string, err error) {
 	spec := g.Spec()
 	free, err := c.Space.Free(g.Disk(spec.Disks[i]).Path)
@@ -188,7 +190,7 @@ func (c *Commands) admitGrowth(ctx context.Context, g *guest.Guest, i int, more 
 	return admitted.Warnings, err
 }
 
-// diskNamed is the place of a disk in the spec.
+// findDisk returns the index of the named disk in spec.
 func diskNamed(verb string, spec vm.Spec, name string) (int, error) {
 	var names []string
 	for i, d := range spec.Disks {

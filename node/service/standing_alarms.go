@@ -7,10 +7,10 @@ import (
 	"vmctl/node/api"
 )
 
-// peerBound is how long the other node may take to answer.
+// peerAlarmsTimeout limits the query of the peer's alarms.
 const peerBound = 2 * time.Second
 
-// Alarms implements api.Alarmer.
+// Alarms collects the active alarms of both nodes. It implements api.Alarmer.
 type Alarms struct{ Commands *Commands }
 
 // Standing implements api.Alarmer.
@@ -22,6 +22,6 @@ func (a Alarms) Standing(ctx context.Context, here bool) []api.NodeAlarms {
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerBound)
 	defer cancel()
-	theirs, _ := api.StandingAlarms(ctx, c.PeerClient()) // a node that does not say is left out
+	theirs, _ := api.StandingAlarms(ctx, c.PeerClient()) // a peer that does not answer is omitted
 	return append(all, theirs...)
 }

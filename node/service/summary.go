@@ -10,12 +10,13 @@ import (
 	"vmctl/vm"
 )
 
-// summary answers "am I protected?".
+// protectionSummary reports whether all protected guests would survive the loss of their host, with
+// a one-line explanation.
 func summary(s api.Status) (bool, string) {
 	wanted, covered, frozen := 0, 0, 0
 	tight := tightNode(s.Cluster)
 	var missing, reason string
-	var still, lost api.VM // the first that is frozen, and that only a user can have run
+	var still, lost api.VM // the first frozen guest, and the first that needs promotion
 	for _, v := range s.VMs {
 		filling := v.Filling != nil && v.Filling.Protection != ""
 		if v.Protection.Level == vm.ProtectNone && !filling || !v.Run {
@@ -73,7 +74,7 @@ func summary(s api.Status) (bool, string) {
 	return true, fmt.Sprintf("%d of %d protected guests will be taken over if their host dies", covered, wanted)
 }
 
-// away says why the other node does not answer, if it does not.
+// peerDownReason returns why the peer is unreachable, or "" if it is reachable.
 func away(c *api.Cluster) string {
 	for i := 0; c != nil && i < len(c.Members); i++ {
 		switch m := c.Members[i]; {
@@ -87,8 +88,8 @@ func away(c *api.Cluster) string {
 	return ""
 }
 
-// lacks is why a guest does not have the protection that its user asked for. away is why the
-// other node does not answer; empty: it does.
+// unprotectedReason returns why a guest lacks its configured protection. peerDown is the result of
+// peerDownReason.
 func lacks(v api.VM, away string) string {
 	switch {
 	case v.State == api.StateUnknown && v.Owner != v.Node:
@@ -106,7 +107,7 @@ func lacks(v api.VM, away string) string {
 		return "would not work on " + v.Replica.Node + ": " + v.Replica.Lacks
 	case away != "":
 		return "is not protected, because " + away
-	case v.Replica != nil && v.Replica.Reason != "" && v.Replica.Node != "": // whose disk is full, for example
+	case v.Replica != nil && v.Replica.Reason != "" && v.Replica.Node != "": // for example, its disk is full
 		return "is not protected, because its replica on " + v.Replica.Node + " is not complete: " + v.Replica.Reason
 	case v.Replica != nil && v.Replica.Reason != "":
 		return "is not protected, because its replica is not complete: " + v.Replica.Reason
@@ -114,8 +115,8 @@ func lacks(v api.VM, away string) string {
 	return "is not protected, because its replica is not complete"
 }
 
-// leaving is a node that was told to shut down, from then on, if the other one has a guest
-// that it would have to take over; empty: there is none.
+// shutDownPeer returns a node that was told to shut down while it is the failover target of a
+// guest, or "".
 func leaving(s api.Status) string {
 	for _, m := range s.Cluster.Members {
 		if m.State == api.MemberDown && slices.ContainsFunc(s.VMs, func(v api.VM) bool {
@@ -134,8 +135,8 @@ func replicated(guests int) string {
 	return fmt.Sprintf("%d guests are replicated", guests)
 }
 
-// tightNode is a node that could not hold all protected guests alone, if one is
-// known.
+// undersizedNode returns a node that is known to be too small to run all protected guests alone, or
+// nil.
 func tightNode(c *api.Cluster) *api.Member {
 	for i := 0; c != nil && i < len(c.Members); i++ {
 		if fits := c.Members[i].Fits; fits != nil && !*fits {

@@ -9,7 +9,7 @@ import (
 	"vmctl/vm"
 )
 
-// TestSummaryTellsWhy: who asks whether he is protected hears why not.
+// TestSummaryIncludesReason checks that the summary explains why a guest is not protected.
 func TestSummaryTellsWhy(t *testing.T) {
 	why := &api.Replica{State: "outdated", Reason: "too little memory for checkpoints"}
 	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Protection: api.Protection{Level: "resume"}, Replica: why}}, Cluster: &api.Cluster{Members: make([]api.Member, 2)}}
@@ -22,7 +22,7 @@ func TestSummaryTellsWhy(t *testing.T) {
 	}
 }
 
-// TestSummaryOfAWant: what the peer lacks to run a guest is in the first line.
+// TestSummaryMissingPrerequisite checks that the summary names what the peer lacks to run a guest.
 func TestSummaryOfAWant(t *testing.T) {
 	s := api.Status{
 		VMs:     []api.VM{{Name: "web", Run: true, Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{Node: "b", State: "synced", Lacks: "nic 0: no such bridge: br0"}}},
@@ -33,8 +33,7 @@ func TestSummaryOfAWant(t *testing.T) {
 	}
 }
 
-// TestSummaryOfAHungGuest: what can be done about a QEMU that does not answer is in the
-// first line.
+// TestSummaryHungGuest checks that the summary says what to do about an unresponsive QEMU.
 func TestSummaryOfAHungGuest(t *testing.T) {
 	hung := api.VM{Name: "web", Run: true, Node: "a", Owner: "a", State: api.StateUnknown, Reason: vm.Silent("web"), Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "connecting"}}
 	s := api.Status{VMs: []api.VM{hung}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
@@ -43,8 +42,8 @@ func TestSummaryOfAHungGuest(t *testing.T) {
 	}
 }
 
-// TestSummaryOfARestoredGuest: one whose disks still come from a backup is not protected yet, and is not
-// passed over as one that its user wants unprotected.
+// TestSummaryInstantRestore checks that a guest whose disks are still streaming from a backup
+// counts as not yet protected, rather than as unprotected by choice.
 func TestSummaryOfARestoredGuest(t *testing.T) {
 	level := api.Protection{Level: "restart"}
 	s := api.Status{VMs: []api.VM{
@@ -60,8 +59,8 @@ func TestSummaryOfARestoredGuest(t *testing.T) {
 	}
 }
 
-// TestReasonNow: why nobody takes a guest over is told as it is now, not as it was when
-// its owner still spoke.
+// TestCurrentReason checks that the reason for not failing over has current times, not those from
+// when the owner was last reachable.
 func TestReasonNow(t *testing.T) {
 	note := ha.Note{Verdict: ha.LeaseAlive, Reason: "a's lease was renewed by b 0.0 s ago"}
 	core := ha.Status{Now: 20e9, PeerHeard: 8e9, Patience: 30.5e9}
@@ -74,7 +73,7 @@ func TestReasonNow(t *testing.T) {
 	}
 }
 
-// TestSummaryOfOne: one guest is not spoken of as of several.
+// TestSummaryPlural checks the singular and plural forms of the summary.
 func TestSummaryOfOne(t *testing.T) {
 	one := api.VM{Name: "web", Run: true, Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "synced"}}
 	s := api.Status{VMs: []api.VM{one}, Cluster: &api.Cluster{Mode: string(ha.ModeNone), Members: make([]api.Member, 2)}}
@@ -87,8 +86,8 @@ func TestSummaryOfOne(t *testing.T) {
 	}
 }
 
-// TestSummaryCountsTrials: a guest whose state the peer would not load is not
-// protected by resume.
+// TestSummaryCompatibilityCheck checks that a guest at level resume counts as protected only if the
+// peer can load its state.
 func TestSummaryCountsTrials(t *testing.T) {
 	for name, test := range map[string]struct {
 		level     string
@@ -115,7 +114,8 @@ func TestSummaryCountsTrials(t *testing.T) {
 	}
 }
 
-// TestSummaryOfStandstill: a guest that does not run comes first, and why.
+// TestSummaryGuestNotRunning checks that a frozen, stopped or unreachable guest is reported first,
+// with the reason.
 func TestSummaryOfStandstill(t *testing.T) {
 	web := api.VM{
 		Name: "web", Run: true, State: api.StateFrozen, Reason: "its lease has ended", Owner: "a", Node: "a",
@@ -138,22 +138,22 @@ func TestSummaryOfStandstill(t *testing.T) {
 	want("0 of 1 protected guests have their full protection; web does not run: its lease ended", web)
 }
 
-// TestSummaryOfALeavingPeer: a host that shuts down has its replicas to the end, and takes
-// nothing over.
+// TestSummaryPeerShuttingDown checks that a peer that is shutting down is no failover target,
+// although its replicas stay in sync until the end.
 func TestSummaryOfALeavingPeer(t *testing.T) {
 	web := api.VM{Name: "web", Run: true, Owner: "a", Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "synced"}}
 	s := api.Status{VMs: []api.VM{web}, Cluster: &api.Cluster{Mode: "witness", Members: []api.Member{{Name: "a"}, {Name: "b", State: api.MemberDown}}}}
 	if protected, text := summary(s); protected || text != "1 guest is replicated, but b was shut down on purpose, and takes nothing over" {
 		t.Errorf("%t, %s", protected, text)
 	}
-	s.VMs[0].Owner = "b" // on its way to a
+	s.VMs[0].Owner = "b" // about to move to a
 	if protected, text := summary(s); !protected {
 		t.Error(text)
 	}
 }
 
-// TestSummaryNamesTheHost: what a guest lacks on the other host is not looked for on this one,
-// and a host that is silent is called that.
+// TestSummaryNamesTheHost checks that a problem with a replica is attributed to the peer, and that
+// an unreachable peer is reported as such.
 func TestSummaryNamesTheHost(t *testing.T) {
 	full := &api.Replica{Node: "b", State: "outdated", Reason: "write /var/lib/vmctl: no space left on device"}
 	for want, peer := range map[string]api.Member{
@@ -171,7 +171,8 @@ func TestSummaryNamesTheHost(t *testing.T) {
 	}
 }
 
-// TestSummaryOfACutOffHost: who may himself be cut off is not told first to start guests.
+// TestSummaryIsolatedHost checks that a host that may itself be cut off does not suggest starting
+// guests.
 func TestSummaryOfACutOffHost(t *testing.T) {
 	order := &api.Promotion{Command: "vmctl ha promote web", CutOff: "b hears nobody"}
 	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Node: "b", Owner: "a", State: api.StateUnknown, Protection: api.Protection{Level: "resume"}, Promote: order}}}

@@ -10,9 +10,9 @@ import (
 	"vmctl/vm/network"
 )
 
-// warnUnfiltered reports the NICs that would have the MAC filter by default but cannot get it,
-// and records an event for each. asked are the NICs before defaults, where "off" is still
-// distinct from no choice. NICs that the guest had before are not reported again.
+// warnUnfiltered returns a warning, and logs an event, for each NIC that would get the MAC filter
+// by default but cannot. requested are the NICs before defaults are applied, when "off" is still
+// distinct from no choice. NICs that the guest already had are not reported again.
 func (c *Commands) warnUnfiltered(guest string, asked, before []vm.NIC) (warnings []string) {
 	for i, nic := range asked {
 		had := slices.ContainsFunc(before, func(old vm.NIC) bool { return reflect.DeepEqual(old, nic) })

@@ -24,9 +24,9 @@ import (
 )
 
 const (
-	returnPoll  = 250 * time.Millisecond // between two searches for disks that are due to return
+	returnPoll  = 250 * time.Millisecond // between scans for disks that are due to return
 	returnRetry = time.Minute            // after a failed attempt
-	returnWait  = 10 * time.Second       // how long a migration waits for the return of its disks
+	returnWait  = 10 * time.Second       // how long a migration waits for its disks to return
 )
 
 // shownSpec is the spec as users see it. A path= disk that is not in the user's file appears as
@@ -86,8 +86,8 @@ func dueToReturn(now state.State) int {
 	})
 }
 
-// KeepReturning copies disks back to their users' files when guests have come back to this
-// node, until ctx ends.
+// RunDiskReturns copies path= disks back to the user's files after their guests have returned to
+// this node, until ctx is done.
 func (d *DiskMover) KeepReturning(ctx context.Context) {
 	var active sync.Map // of UUIDs
 	var jobs sync.WaitGroup
@@ -111,7 +111,8 @@ func (d *DiskMover) KeepReturning(ctx context.Context) {
 	})
 }
 
-// returnDisk returns one disk that is due. Giving way to a user's command is no error.
+// returnDisk copies one due disk back to the user's file. Being preempted by a user's command is
+// not an error.
 func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -121,7 +122,7 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	now := g.Now()
 	i := dueToReturn(now)
 	begun := i >= 0 && g.Protect.Moves.BeginBackground(cancel)
-	g.Op.Unlock() // a command that holds it may wait for the end of this move
+	g.Op.Unlock() // a command may hold the lock while it waits for this relocation
 	if !begun {
 		return nil
 	}
@@ -130,7 +131,7 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	if !now.Running() {
 		g.Protect.Moves.Sweep()
 	}
-	if len(g.Now().Place.Unused) > 0 { // an earlier move is still being cleaned up
+	if len(g.Now().Place.Unused) > 0 { // an earlier relocation is still being cleaned up
 		return nil
 	}
 	if err := g.ReinstateUserFiles(); err != nil {
@@ -152,7 +153,7 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	return fmt.Errorf("cannot return disk %s of %s to %s: %w", what.Name, g.Name(), what.Path, err)
 }
 
-// planReturn plans the move of a disk to the file that its spec names.
+// planReturn plans the relocation of a disk to the file that its spec names.
 func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, options api.DiskMoveOptions) (said api.DiskMove, move replication.Relocation, err error) {
 	what := g.Spec().Disks[i]
 	refuse := func(code api.Code, why any) error {
@@ -190,7 +191,7 @@ func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, optio
 	return said, move, nil
 }
 
-// replaceable returns an error if a disk cannot take the place of the file at path.
+// checkReplaceable returns an error if the file at path cannot be replaced by a disk.
 func (d *DiskMover) replaceable(g *guest.Guest, path string) error {
 	if _, err := os.Stat(filepath.Dir(disk.Target(path))); err != nil {
 		return fmt.Errorf("look for the directory on node %s: %w", d.Commands.Node, err)
@@ -218,7 +219,8 @@ func (d *DiskMover) replaceable(g *guest.Guest, path string) error {
 	return disk.Replaceable(path)
 }
 
-// retainOutdated gives the file that a returned disk has replaced a lasting name, and describes it.
+// retainOutdated gives a permanent name to the file that a returned disk has replaced, and returns
+// a message with that name.
 func retainOutdated(path string) string {
 	name := disk.Target(path) + state.OutdatedSuffix
 	if old := disk.UnusedPath(disk.Target(path) + ".old"); disk.Rename(name, old) == nil {
@@ -227,8 +229,8 @@ func retainOutdated(path string) string {
 	return fmt.Sprintf("the file that was at %s is now %s; delete it when you do not need it", path, name)
 }
 
-// awaitReturned gives the other node a moment to copy disks back to the user's files there. The
-// result has a warning for each path= disk that is still in another file.
+// awaitReturned waits briefly for the destination to copy disks back to the user's files there. It
+// returns a warning for each path= disk that is still in another file.
 func (o *move) awaitReturned(ctx context.Context) (warnings []string) {
 	if o.away || !slices.ContainsFunc(o.guest.Spec().Disks, func(d vm.Disk) bool { return d.Path != "" }) {
 		return nil

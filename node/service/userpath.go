@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// within reports whether path is in dir, as it is spelled or after symbolic links are
-// followed. A file need not exist yet.
+// isWithin reports whether path is in dir, either as written or after resolving symbolic links. The
+// file need not exist yet.
 func within(path, dir string) bool {
 	dir, err := filepath.EvalSymlinks(dir)
 	if err != nil {
@@ -24,8 +24,8 @@ func within(path, dir string) bool {
 	})
 }
 
-// CheckUserPath refuses a file or directory of the user inside a guest's directory. vmctl
-// deletes such a directory as a whole, with the guest or after a migration.
+// CheckUserPath returns an error if a user-supplied path is inside a guest's directory. vmctl
+// deletes such a directory entirely, with the guest or after a migration.
 func (b Beside) CheckUserPath(what, path string) error {
 	if within(path, filepath.Dir(vm.NewLayout(b.StateDir, "", "", "any").State)) {
 		return api.Errorf(api.Conflict, "%s: %s is in the directory of a guest, whose files vmctl deletes", what, path).WithHint("Use another directory.")
@@ -33,8 +33,8 @@ func (b Beside) CheckUserPath(what, path string) error {
 	return nil
 }
 
-// CheckUserDisks refuses new path= disks that vmctl would delete, and those that are written
-// while another disk reads them as its backing file.
+// CheckUserDisks rejects new path= disks that vmctl would delete, and those that another disk uses
+// as its backing file or data file.
 func (b Beside) CheckUserDisks(what string, added ...vm.Disk) error {
 	added = slices.DeleteFunc(slices.Clone(added), func(d vm.Disk) bool { return d.Path == "" })
 	if len(added) == 0 {
@@ -49,7 +49,7 @@ func (b Beside) CheckUserDisks(what string, added ...vm.Disk) error {
 	}
 	for _, d := range added {
 		if other, err := disk.Conflict(d.Path, used); err != nil || other != "" {
-			continue // the caller's comparison of disks reports that
+			continue // the caller's conflict check reports this
 		}
 		const hint = "Use image= for a copy of it, or move the file to a directory of your own."
 		if b.CheckUserPath(what, d.Path) != nil || disk.Holds(d.Path) {
@@ -65,8 +65,8 @@ func (b Beside) CheckUserDisks(what string, added ...vm.Disk) error {
 	return nil
 }
 
-// readsFrom reports whether a path= disk needs the file at path. A chain that is broken or
-// refused counts up to that point; the start of its guest reports it.
+// readsFrom reports whether a path= disk depends on the file at path. A broken or rejected backing
+// chain is followed as far as possible; starting its guest reports the error.
 func readsFrom(d vm.Disk, path string) bool {
 	if d.Path == "" {
 		return false
@@ -76,8 +76,8 @@ func readsFrom(d vm.Disk, path string) bool {
 	return same != ""
 }
 
-// refuseHoldingUserDisks refuses to remove a guest whose directory has a path= disk, which an
-// older vmctl has accepted there.
+// refuseHoldingUserDisks refuses to remove a guest whose directory contains a path= disk. Older
+// versions of vmctl accepted such disks.
 func (c *Commands) refuseHoldingUserDisks(g *guest.Guest) error {
 	for _, user := range c.Guests.List() {
 		for _, d := range user.Spec().Disks {

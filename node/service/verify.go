@@ -20,15 +20,16 @@ func (c *Commands) Verify(ctx context.Context, name string, tell func(api.Verifi
 	return g.Protect.Verify(ctx, tell, false)
 }
 
-// verifyEvery is how often each replica is verified by itself; verifyLook how
-// often it is looked for one that is due.
+// Each replica is verified automatically once per verifyInterval. Due replicas are looked for every
+// verifyPollInterval, and a failed attempt is repeated after verifyRetryInterval.
 const (
 	verifyEvery = 7 * 24 * time.Hour
 	verifyLook  = time.Minute
 	verifyRetry = time.Hour
 )
 
-// KeepVerified verifies the replicas of this node's guests in turn, one at a time.
+// RunVerification periodically verifies the replicas of this node's guests, one at a time, until
+// ctx is done.
 func (c *Commands) KeepVerified(ctx context.Context) {
 	ticker := time.NewTicker(verifyLook)
 	defer ticker.Stop()
@@ -56,7 +57,8 @@ func (c *Commands) verifyByItself(ctx context.Context, g *guest.Guest) {
 	}
 }
 
-// dueForVerify is one of this node's guests with a complete replica that is due.
+// dueForVerify returns a guest of this node whose replica is in sync and due for verification, or
+// nil.
 func (c *Commands) dueForVerify(now time.Time, tried, unclean map[string]time.Time) *guest.Guest {
 	for _, g := range c.Guests.List() {
 		s := g.Now()
@@ -69,7 +71,7 @@ func (c *Commands) dueForVerify(now time.Time, tried, unclean map[string]time.Ti
 		if counts && now.Sub(tried[g.ID]) >= verifyRetry && verifyIsDue(last, now) {
 			return g
 		}
-		// After an unclean end the guest gets one round to recover from it first.
+		// After an unclean shutdown, give the guest one poll interval to recover before verifying.
 		if !counts || !g.Ledger().NeedsVerification() {
 			delete(unclean, g.ID)
 		} else if due, seen := unclean[g.ID]; !seen {
@@ -82,13 +84,14 @@ func (c *Commands) dueForVerify(now time.Time, tried, unclean map[string]time.Ti
 	return nil
 }
 
-// verifyIsDue also when the last one lies in the future: the clock went back.
+// isVerifyDue reports whether a replica last verified at last is due. It is also due if last is
+// more than a day in the future, which means that the clock was set back.
 func verifyIsDue(last, now time.Time) bool {
 	return now.Sub(last) >= verifyEvery || last.Sub(now) > 24*time.Hour
 }
 
-// spread is a part of a week that depends on the guest, so that those made
-// together are not verified together.
+// verifyOffset returns a guest-specific fraction of verifyInterval, so that guests created together
+// are not verified together.
 func spread(id string) time.Duration {
 	var sum uint32 = 2166136261
 	for _, c := range []byte(id) {

@@ -12,8 +12,8 @@ func TestVerifyIsDue(t *testing.T) {
 		want bool
 	}{
 		{0, false}, {verifyEvery - time.Second, false}, {verifyEvery, true}, {50 * verifyEvery, true},
-		{-time.Hour, false},     // a clock that was set
-		{-25 * time.Hour, true}, // or that starts in 1970
+		{-time.Hour, false},     // the clock was adjusted slightly
+		{-25 * time.Hour, true}, // the clock jumped back, such as to 1970
 	} {
 		if got := verifyIsDue(now.Add(-test.last), now); got != test.want {
 			t.Errorf("last verified %v ago: due %t, want %t", test.last, got, test.want)
@@ -21,7 +21,7 @@ func TestVerifyIsDue(t *testing.T) {
 	}
 }
 
-// Guests made together come due all over the week.
+// TestVerificationsAreSpread checks that guests created together fall due throughout the week.
 func TestVerificationsAreSpread(t *testing.T) {
 	var days [7]int
 	for i := range 700 {

@@ -16,7 +16,7 @@ import (
 	"vmctl/vm/host"
 )
 
-// view is a guest as this node sees it.
+// view describes a guest as this node sees it.
 func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
 	v := viewBriefly(ctx, c, g, Ask)
 	if now := g.Now(); v.PID != 0 && now.Running() {
@@ -25,10 +25,12 @@ func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
 	return v
 }
 
-// reasonTakingOver is shown for a stopped guest until its new owner has sealed the disks.
+// reasonTakingOver is shown for a stopped guest until its new owner has sealed the disks. The
+// source of an offline migration compares this text, so it must not change.
 const reasonTakingOver = "this node is taking it over"
 
-// viewBriefly lacks its addresses, for which the kernel lists all neighbours.
+// viewBrief is like view without the IP addresses, which require reading the kernel's whole
+// neighbour table.
 func viewBriefly(ctx context.Context, c *Commands, g *guest.Guest, look Look) api.VM {
 	now := g.Now()
 	spec := now.Record.Spec
@@ -122,7 +124,8 @@ func (c *Commands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// viewArriving is how much of the guest's memory has come; nil: all.
+// viewPostCopy returns the progress of an incoming post-copy migration, or nil if all memory has
+// arrived.
 func viewArriving(g *guest.Guest, m *state.Machine) *api.Arriving {
 	memory := g.Now().Place.Arriving
 	if m.Memory == nil || memory == nil {
@@ -132,7 +135,7 @@ func viewArriving(g *guest.Guest, m *state.Machine) *api.Arriving {
 	return &api.Arriving{From: memory.From, Progress: float64(came) / float64(max(total, 1))}
 }
 
-// viewAgent is what people see of the agent inside the guest.
+// viewAgent returns the status of the guest agent.
 func viewAgent(k *clock.Keeper) *api.GuestAgent {
 	if k == nil {
 		return nil
@@ -146,8 +149,8 @@ func viewAgent(k *clock.Keeper) *api.GuestAgent {
 	return view
 }
 
-// fallbackView is what a replica that lacks writes could go back to, for people, on
-// both nodes; nil: there is nothing to say.
+// viewFallback returns the state to which a replica that lacks writes could be rolled back, or nil
+// if there is nothing to report. It works on both nodes.
 func (c *Commands) fallbackView(g *guest.Guest) *api.Fallback {
 	now := g.Now()
 	told, ok := replication.Fallback(&now)

@@ -80,8 +80,8 @@ func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
 	return why, nil
 }
 
-// reasonNow is a verdict's reason as it is at this moment: the one on record is of when
-// the verdict was new, and an owner that fell silent since was heard 0.0 s ago there.
+// currentReason returns a verdict's reason with up-to-date times. The stored reason dates from when
+// the verdict was reached, so it would claim that an unreachable owner was seen 0.0 s ago.
 func reasonNow(verdict ha.Note, owner string, core ha.Status) string {
 	if verdict.Verdict != ha.LeaseAlive || core.PeerHeard == 0 {
 		return verdict.Reason
@@ -90,10 +90,10 @@ func reasonNow(verdict ha.Note, owner string, core ha.Status) string {
 		owner, time.Duration(core.Patience).Seconds(), time.Duration(core.Now-core.PeerHeard).Seconds())
 }
 
-// whyLines is how much of a guest's history an explanation shows.
+// maxWhyEvents is how many of a guest's latest events Why returns.
 const whyLines = 50
 
-// isolationOf says what happens to a guest of this node when its lease ends.
+// describeIsolation describes what happens to a guest of this node when its lease expires.
 func isolationOf(spec vm.Spec) string {
 	switch {
 	case spec.Protection.Level == vm.ProtectNone:
@@ -104,7 +104,8 @@ func isolationOf(spec vm.Spec) string {
 	return "freeze: when its lease ends, the guest is frozen here. It continues when it has a lease again"
 }
 
-// standing is what both nodes' states mean for a guest, for people; empty: nothing.
+// maintenanceNote describes how maintenance or shutdown of either node affects a guest, or returns
+// "".
 func (c *Commands) standing(g *guest.Guest) string {
 	peer, here := c.Peer.Announced(), c.Self.Maintenance()
 	switch own := g.IsMine(); {
