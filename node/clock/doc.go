@@ -1,20 +1,17 @@
-// Package clock keeps the clock of one running guest from falling behind: a
-// resumed guest's is late by the time it was away, and every pause for a
-// checkpoint costs it as much again.
+// Package clock keeps the clock of a running guest from falling behind. A resumed guest's clock is
+// behind by its downtime, and every checkpoint pause adds to the lag.
 //
-// It must not know how the guest is protected or who owns it: it is told what
-// time the guest lost, and asks and sets its clock through an Agent.
+// The package must not know how the guest is protected or which node owns it. Callers report lost
+// time, and the package reads and sets the clock through an Agent.
 //
 // Invariants:
-//   - A clock is only ever set forward. What is made up for here can only make a
-//     guest late; one that is ahead of this host has its time from elsewhere, and
-//     this host may be the one that is wrong.
-//   - A clock gains at most the time that the guest lost, to within a second: a host
-//     whose own clock is ahead does not drag its guests along.
-//   - Only a guest that lost time is set, and only when it is late. Nothing else
-//     of its clock is this node's business.
-//   - A guest that stands still is not asked: it could not answer, and nothing
-//     here makes it run.
-//   - Nobody waits for a guest: Lost and Status return at once, and each contact
-//     has a bound.
+//   - The clock is only ever set forward. Pauses can only make a guest late. A guest that is ahead
+//     of this host gets its time elsewhere, and the host may be the one that is wrong.
+//   - The clock gains at most the time that the guest lost, to within a second. A host whose clock
+//     is ahead does not drag its guests along.
+//   - The clock is set only if the guest has lost time and is behind. Any other drift is left
+//     alone.
+//   - A paused guest is not queried. It could not answer, and this package never continues a guest.
+//   - Callers do not wait for the guest: AddLostTime and Status return immediately, and every
+//     exchange with the guest agent has a timeout.
 package clock

@@ -9,93 +9,96 @@ import (
 )
 
 const (
-	// Allowed is how late pauses may make a clock before it is set at once, and
-	// atLatest how long less than that is left standing.
+	// MaxLag is the amount of lost time that triggers an immediate correction. A smaller amount is
+	// corrected after maxCorrectionDelay.
 	Allowed  = 100 * time.Millisecond
 	atLatest = time.Minute
-	// tolerated is what is not worth a step: asking itself takes that long on a
-	// busy host.
+	// minStep is the largest lag that is not corrected. The query alone takes this long on a busy
+	// host.
 	tolerated = 50 * time.Millisecond
-	// near is how close a clock that was just set has to be. Two clocks that differ by less agree.
+	// tolerance is how close the clock must be after it was set. Two clocks that differ by less are
+	// considered equal.
 	near = time.Second
 
-	askEvery   = 10 * time.Second       // while the agent answers
-	retryFirst = 250 * time.Millisecond // after a resume, or for the first time
+	askEvery   = 10 * time.Second       // while the guest agent answers
+	retryFirst = 250 * time.Millisecond // first retry delay; doubles up to maxRetryDelay
 	retryLast  = 30 * time.Second
-	look       = 250 * time.Millisecond // how soon lost time is seen
-	bound      = 2 * time.Second        // of one contact
-	// patience is how long a clock that cannot be set is kept quiet about.
+	look       = 250 * time.Millisecond // how soon lost time is noticed
+	bound      = 2 * time.Second        // for one exchange with the guest agent
+	// reportDelay is how long corrections must fail before the failure is reported.
 	patience = 30 * time.Second
-	// noted is the lost time that is worth an event when there is no agent.
+	// minReportedLag is the least lost time that is reported for a guest without a guest agent.
 	noted = time.Second
 )
 
-// Agent is the guest agent; qga.Client is one.
+// Agent is a connection to the guest agent. qga.Client implements it.
 type Agent interface {
 	Time(context.Context) (time.Time, error)
 	SetTime(context.Context, time.Time) error
 	Close() error
 }
 
-// Config says how a guest is reached and who is told.
+// Config holds the means to reach a guest and the callbacks of a Syncer.
 type Config struct {
-	// Dial reaches the guest's agent.
+	// Dial connects to the guest agent.
 	Dial func(context.Context) (Agent, error)
-	// Running says whether the guest executes.
+	// IsRunning reports whether the guest is executing.
 	Running func(context.Context) bool
-	// Set is told of a clock that was set after a resume, Late of one that is
-	// known or bound to be late and cannot be set: once until it is set again.
+	// OnSet is called when the clock was set after a resume. OnLate is called when the clock is
+	// known or presumed to be behind and cannot be set, once until the next successful sync.
 	Set  func(late time.Duration)
 	Late func(lost time.Duration, why error)
-	// Disagrees is told when the clock stays behind this host's by more than the guest lost.
+	// OnOffset is called when the clock is behind this host's by more than the guest lost.
 	Disagrees func(behind time.Duration)
-	// Asked is called with an agent that has just answered; nil: nobody has more questions.
+	// OnPoll, if not nil, is called after each successful exchange, so that the caller can send its
+	// own queries.
 	Asked func(context.Context, Agent)
-	// Resumed is set if the guest goes on from a checkpoint: its clock is looked
-	// at as soon as possible. Lost must be told how long the guest was away.
+	// Resumed is set if the guest was resumed from a checkpoint. The clock is then checked as soon
+	// as possible. The caller must report the downtime with AddLostTime.
 	Resumed bool
-	// Now is this host's clock.
+	// Now returns this host's time.
 	Now func() time.Time
 }
 
-// Status is what is known of the guest's agent. Behind is how late the guest's
-// clock was at Seen; less than zero: it was ahead.
+// Status is the last known state of the guest agent. Behind is the lag of the guest's clock at
+// LastSeen, and is negative if the clock was ahead.
 type Status struct {
 	Answers bool
-	Seen    time.Time // zero: it never answered
-	Failed  time.Time // when it was asked last and did not answer; zero: it has answered since
+	Seen    time.Time // zero if the guest agent has never answered
+	Failed  time.Time // last unanswered request; zero if it has answered since
 	Behind  time.Duration
-	Reason  string // why it does not answer
+	Reason  string // why the guest agent does not answer
 }
 
-// Keeper keeps one guest's clock. Run owns the conversation with the agent.
+// Syncer corrects the clock of one guest. Its Run goroutine owns the connection to the guest agent.
 type Keeper struct {
 	config Config
-	agent  Agent // nil: to be dialled; Run's
-	// behind is how late the clock was when it was to be set first since it was known
-	// good: who could not be asked afterwards may have set it. Run's.
+	agent  Agent // nil when disconnected; Run goroutine only
+	// behind is the largest lag that a correction was attempted for since the last successful sync.
+	// It survives a failed attempt, because the guest agent may have set the clock and then stopped
+	// answering. Only the Run goroutine uses it.
 	behind time.Duration
-	// offset is how far the clock is behind this host's for other reasons than lost time.
-	// Either clock may be the wrong one, so the offset is never made up for. Run's.
+	// offset is how far the clock is behind this host's for reasons other than lost time. Either
+	// clock may be wrong, so the offset is never corrected. Only the Run goroutine uses it.
 	offset    time.Duration
-	disagreed bool // Disagrees was called for the offset; Run's
+	disagreed bool // OnOffset was called; Run goroutine only
 
 	loans chan loan
 
 	mu     sync.Mutex
-	lost   time.Duration // since the clock was last known good
-	since  time.Time     // when lost became more than nothing
-	owed   bool          // resumed, not looked at yet
-	told   bool          // Late was called
+	lost   time.Duration // since the last successful sync
+	since  time.Time     // when lost became nonzero
+	owed   bool          // resumed and not yet checked
+	told   bool          // OnLate was called
 	status Status
 }
 
-// New makes a keeper; nothing happens before Run.
+// New returns a Syncer, which does nothing until Run is called.
 func New(c Config) *Keeper {
 	return &Keeper{config: c, owed: c.Resumed, since: c.Now(), loans: make(chan loan)}
 }
 
-// Lost says that the guest stood still for d.
+// AddLostTime records that the guest was paused for d.
 func (k *Keeper) Lost(d time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -112,21 +115,21 @@ func (k *Keeper) Pending() time.Duration {
 	return k.lost
 }
 
-// Status says whether the agent answers.
+// Status returns the last known state of the guest agent.
 func (k *Keeper) Status() Status {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.status
 }
 
-// due says whether the clock is to be looked at now because time was lost.
+// isDue reports whether lost time calls for a sync now.
 func (k *Keeper) due() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.owed || k.lost >= Allowed || k.lost > 0 && k.config.Now().Sub(k.since) >= atLatest
 }
 
-// Run keeps the clock until ctx ends.
+// Run syncs the clock until ctx is done.
 func (k *Keeper) Run(ctx context.Context) {
 	defer k.hangUp()
 	ticker := time.NewTicker(look)
@@ -150,21 +153,22 @@ func (k *Keeper) Run(ctx context.Context) {
 		case l := <-k.loans:
 			k.hangUp()
 			l.done <- l.do(l.ctx)
-			failing, retry, next = false, retryFirst, time.Now() // whatever was left undone there
+			failing, retry, next = false, retryFirst, time.Now() // sync now: the caller may have left the guest frozen
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// loan is somebody else's conversation with the agent.
+// accessRequest is another goroutine's request for exclusive use of the guest agent.
 type loan struct {
 	ctx  context.Context
 	do   func(context.Context) error
 	done chan error // capacity 1
 }
 
-// Lend has do speak to the agent, which serves one client at a time, while the keeper waits.
+// WithAgent disconnects from the guest agent, which serves one client at a time, and calls do while
+// syncing is suspended.
 func (k *Keeper) Lend(ctx context.Context, do func(context.Context) error) error {
 	l := loan{ctx, do, make(chan error, 1)}
 	select {
@@ -175,7 +179,7 @@ func (k *Keeper) Lend(ctx context.Context, do func(context.Context) error) error
 	}
 }
 
-// contact asks the agent once, and sets the clock if it is late by our doing.
+// syncOnce reads the guest's clock and sets it if it is behind because of lost time.
 func (k *Keeper) contact(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
@@ -210,8 +214,8 @@ func (k *Keeper) contact(ctx context.Context) (err error) {
 	return nil
 }
 
-// updateOffset attributes to the offset what lost time does not explain. Small differences
-// leave it alone, or the delay of each step would add up to a drift.
+// updateOffset attributes any lag that lost time does not explain to the offset. It ignores small
+// differences, because the latency of each correction would otherwise add up to a drift.
 func (k *Keeper) updateOffset(late, lost time.Duration, owed bool) {
 	switch unexplained := late - lost; {
 	case unexplained > k.offset+near:
@@ -227,7 +231,7 @@ func (k *Keeper) updateOffset(late, lost time.Duration, owed bool) {
 	}
 }
 
-// measure is how late the guest's clock is.
+// measure returns how far the guest's clock is behind this host's.
 func (k *Keeper) measure(ctx context.Context) (time.Duration, error) {
 	asked := k.config.Now()
 	guest, err := k.agent.Time(ctx)
@@ -238,8 +242,8 @@ func (k *Keeper) measure(ctx context.Context) (time.Duration, error) {
 	return now.Add(-now.Sub(asked) / 2).Sub(guest), nil
 }
 
-// set sets the clock and says how late it is then. What counts is what the
-// clock shows: an agent also complains of an RTC that it could not write.
+// set sets the clock and returns the remaining lag. Success is judged by reading the clock back,
+// because the guest agent also returns an error if it only failed to write the RTC.
 func (k *Keeper) set(ctx context.Context) (time.Duration, error) {
 	refused := k.agent.SetTime(ctx, k.config.Now().Add(-k.offset))
 	late, err := k.measure(ctx)
@@ -252,7 +256,7 @@ func (k *Keeper) set(ctx context.Context) (time.Duration, error) {
 	return late, nil
 }
 
-// good notes that the clock was right when so much had been lost.
+// recordSuccess records a successful sync that accounted for the given lost time.
 func (k *Keeper) good(lost, late time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -262,8 +266,8 @@ func (k *Keeper) good(lost, late time.Duration) {
 	k.status = Status{Answers: true, Seen: now, Behind: late}
 }
 
-// failed notes that the agent could not be used, and tells of it once where the
-// guest's clock suffers.
+// recordFailure records that the guest agent could not be used, and calls OnLate once if the
+// guest's clock is affected.
 func (k *Keeper) failed(err error) {
 	k.hangUp()
 	k.mu.Lock()
@@ -277,7 +281,7 @@ func (k *Keeper) failed(err error) {
 	}
 }
 
-// hangUp ends the conversation: a new one begins in step.
+// disconnect closes the connection, so that the next exchange starts with a resynchronized stream.
 func (k *Keeper) hangUp() {
 	if k.agent != nil {
 		_ = k.agent.Close()

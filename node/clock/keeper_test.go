@@ -10,21 +10,21 @@ import (
 	"time"
 )
 
-// guest is one whose clock is behind this host's.
+// fakeGuest is a guest agent whose clock is behind this host's.
 type guest struct {
 	mu      sync.Mutex
 	behind  time.Duration
-	away    time.Duration // before a resume; 0: as long as it is behind
-	silent  bool          // no agent
-	deaf    bool          // an agent that does not set the clock
-	grudges bool          // sets it and complains
+	away    time.Duration // downtime before a resume; defaults to behind
+	silent  bool          // no guest agent answers
+	deaf    bool          // fails to set the clock
+	grudges bool          // sets the clock but returns an error
 	stopped bool
-	breaks  bool // falls silent once it has set the clock
+	breaks  bool // stops answering after setting the clock
 	dials   int
-	offsets []time.Duration // Disagrees
-	sets    []time.Duration // how far each went
-	told    []time.Duration // Set
-	late    []time.Duration // Late
+	offsets []time.Duration // OnOffset calls
+	sets    []time.Duration // size of each clock step
+	told    []time.Duration // OnSet calls
+	late    []time.Duration // OnLate calls
 }
 
 var errSilent = errors.New("silent")
@@ -57,7 +57,7 @@ func (g *guest) SetTime(_ context.Context, t time.Time) error {
 
 func (g *guest) Close() error { return nil }
 
-// lose is a pause.
+// lose simulates a pause of length d.
 func (g *guest) lose(k *Keeper, d time.Duration) {
 	g.change(func() { g.behind += d })
 	k.Lost(d)
@@ -69,7 +69,7 @@ func (g *guest) change(f func()) {
 	f()
 }
 
-// keep runs a keeper of the guest for the length of the test.
+// startSyncer runs a Syncer for the guest until the test ends.
 func (g *guest) keep(t *testing.T, resumed bool) *Keeper {
 	k := New(Config{
 		Dial: func(ctx context.Context) (Agent, error) {
@@ -107,8 +107,8 @@ func TestResumed(t *testing.T) {
 	})
 }
 
-// TestResumedAndBroken: an agent that does not answer any more when it has set the
-// clock has set it, which people hear of when it answers again.
+// TestAgentFailsAfterSet checks that a correction is reported once the guest agent answers again,
+// if the agent stopped answering right after it set the clock.
 func TestResumedAndBroken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &guest{behind: 3 * time.Second, breaks: true}
@@ -125,7 +125,7 @@ func TestResumedAndBroken(t *testing.T) {
 	})
 }
 
-// TestOnlyForward: a guest that is ahead, or that lost nothing, is left alone.
+// TestOnlyForward checks that the clock is left alone if it is ahead or the guest has lost no time.
 func TestOnlyForward(t *testing.T) {
 	for name, test := range map[string]struct {
 		behind, lost time.Duration
@@ -153,13 +153,13 @@ func TestOnlyForward(t *testing.T) {
 	}
 }
 
-// TestPauses: the drift stays within what is allowed, by few steps.
+// TestPauses checks that frequent pauses keep the lag near MaxLag, with few corrections.
 func TestPauses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &guest{}
 		k := g.keep(t, false)
 		var worst time.Duration
-		for range 600 { // 5 minutes, 20 ms each half second
+		for range 600 { // 5 minutes with a 20 ms pause every half second
 			pass(500 * time.Millisecond)
 			g.lose(k, 20*time.Millisecond)
 			g.change(func() { worst = max(worst, g.behind) })
@@ -183,8 +183,8 @@ func TestPauses(t *testing.T) {
 	})
 }
 
-// TestNobodyAnswers: people hear of a late clock once, and the agent, when it
-// comes, sets it.
+// TestAgentUnreachable checks that a late clock is reported once, and is set when the guest agent
+// appears.
 func TestNobodyAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &guest{silent: true, behind: 2 * time.Second}
@@ -204,8 +204,8 @@ func TestNobodyAnswers(t *testing.T) {
 	})
 }
 
-// TestNoAgentNothingLost: a guest without an agent is no event by itself, nor
-// one with a few pauses; with many it is.
+// TestNoAgentNothingLost checks that a guest without a guest agent is reported only after it has
+// lost minReportedLag.
 func TestNoAgentNothingLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &guest{silent: true}
@@ -223,7 +223,8 @@ func TestNoAgentNothingLost(t *testing.T) {
 	})
 }
 
-// TestAgentsOddities: what counts is what the clock shows.
+// TestSetIsJudgedByReadback checks that the clock's value, not the guest agent's reply, decides
+// whether a correction succeeded.
 func TestAgentsOddities(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		grudging := &guest{behind: 5 * time.Second, grudges: true}
@@ -240,7 +241,8 @@ func TestAgentsOddities(t *testing.T) {
 	})
 }
 
-// TestStandsStill: a paused guest is not asked, and set when it goes on.
+// TestPausedGuest checks that a paused guest is not queried, and that its clock is set when it
+// continues.
 func TestStandsStill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &guest{stopped: true}
@@ -258,14 +260,14 @@ func TestStandsStill(t *testing.T) {
 	})
 }
 
-// pass lets time go by, and everybody come to rest.
+// advance advances the fake time by d and waits until all goroutines are idle.
 func pass(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// TestLend has somebody else speak to the agent: the keeper has let go of it by then, and
-// comes back at once. Nobody waits for a keeper that has ended.
+// TestWithAgent checks that the Syncer stays disconnected during the callback and reconnects right
+// afterwards. A call to a Syncer that is not running ends with its context.
 func TestLend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &guest{}

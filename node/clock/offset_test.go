@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// A host whose clock is ahead, from the start or after a step, adds only the lost time.
+// TestHostAhead checks that a host whose clock is ahead, from the start or after a step, adds only
+// the lost time to the guest's clock.
 func TestHostAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &guest{behind: time.Hour}

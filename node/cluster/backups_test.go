@@ -11,7 +11,8 @@ import (
 	"vmctl/store"
 )
 
-// TestLaterWordAboutBackupsStands, also one about what was removed.
+// TestNewerBackupRecordWins checks that the newer backup record wins a merge, even if it is a
+// removal.
 func TestLaterWordAboutBackupsStands(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {

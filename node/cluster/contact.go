@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// Contact knows when the peer fell silent last. A connection that was cut says it much
+// Contact tracks when the peer last went silent. A broken connection would reveal that only much
 // later.
 type Contact struct {
 	mu         sync.Mutex
 	last, fell time.Time
 }
 
-// silence is longer than what lies between two heartbeats.
+// silenceThreshold is longer than the interval between two heartbeats.
 const silence = time.Second
 
-// Heard is called for each of the peer's words.
+// MarkSeen records that a message from the peer arrived at now.
 func (c *Contact) Heard(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -25,19 +25,20 @@ func (c *Contact) Heard(now time.Time) {
 	c.last = now
 }
 
-// Last is when the peer was heard last; the zero Time: never.
+// LastSeen returns when the peer's last message arrived, or the zero Time if none has.
 func (c *Contact) Last() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.last
 }
 
-// silentFor says whether it is silent; c.mu is held.
+// isSilent reports whether the peer is currently silent. The caller must hold c.mu.
 func (c *Contact) silentFor(now time.Time) bool {
 	return !c.last.IsZero() && now.Sub(c.last) > silence
 }
 
-// Silent is when it fell silent last, which it may be now; the zero Time: never.
+// SilentSince returns the start of the peer's most recent silence, which may still last. It returns
+// the zero Time if the peer has never gone silent.
 func (c *Contact) Silent(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -14,14 +14,14 @@ func TestContact(t *testing.T) {
 			t.Errorf("at %v s: silent since %v, want %v", now, got, fell)
 		}
 	}
-	want(5, time.Time{}) // never heard
+	want(5, time.Time{}) // never seen
 	for second := 10.0; second < 12; second += 0.25 {
 		c.Heard(at(second))
 	}
 	want(12, time.Time{})
-	want(13, at(11.75)) // it is now
+	want(13, at(11.75)) // currently silent
 	c.Heard(at(20))
-	want(20.5, at(11.75)) // it was
+	want(20.5, at(11.75)) // the previous silence
 	c.Heard(at(20.5))
 	want(40, at(20.5))
 }

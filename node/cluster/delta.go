@@ -7,7 +7,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// batchBytes bounds the guest records of one message, well below the largest frame.
+// maxBatchBytes limits the size of the guest records in one message. It is well below the maximum
+// frame size.
 const batchBytes = 1 << 20
 
 // versions returns the version of every guest record that the sender of k has.
@@ -22,13 +23,13 @@ func (k Knowledge) versions() map[string]records.Version {
 	return versions
 }
 
-// needs reports whether a node with the versions held would store a record of version v.
+// needsRecord reports whether a node that holds peerVersions would store a record of version v.
 func needs(held map[string]records.Version, id string, v records.Version) bool {
 	theirs, known := held[id]
 	return known && v.NewerThan(theirs) || !known && !v.Removed
 }
 
-// delta reduces complete knowledge to the message for a node with the versions held.
+// delta reduces the complete state k to the message for a node that holds peerVersions.
 func (k Knowledge) delta(held map[string]records.Version) (Knowledge, error) {
 	all, size := k.Guests, 0
 	k.Versions, k.Guests = k.versions(), map[string]records.Guest{}
@@ -36,8 +37,9 @@ func (k Knowledge) delta(held map[string]records.Version) (Knowledge, error) {
 		if !needs(held, id, version) {
 			continue
 		}
-		// An earlier release drops fields, so it keeps needing a record that it has stored.
-		// Such records do not count, or they would crowd out the others in every round.
+		// An earlier release drops unknown fields, so it keeps needing a record that it has already
+		// stored. Such records do not count toward the limit, or they would crowd out the others in
+		// every round.
 		if theirs, known := held[id]; known && theirs.Epoch == version.Epoch && theirs.Number == version.Number {
 			k.Guests[id] = all[id]
 			continue
@@ -55,7 +57,8 @@ func (k Knowledge) delta(held map[string]records.Version) (Knowledge, error) {
 	return k, nil
 }
 
-// owes reports whether a node with the versions held needs a record of k that was not k.
+// hasUnsent reports whether a node that holds peerVersions needs a record that message k did not
+// include.
 func (k Knowledge) owes(held map[string]records.Version) bool {
 	for id, version := range k.Versions {
 		if _, included := k.Guests[id]; !included && needs(held, id, version) {

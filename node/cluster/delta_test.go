@@ -11,8 +11,8 @@ import (
 	"vmctl/vm"
 )
 
-// Records of 8 MB in all do not fit into one frame. They arrive in several messages, and
-// afterwards a message carries only the record that has changed.
+// TestDeltaSendsMissingRecords checks that 8 MB of records, which do not fit into one frame, arrive
+// in several messages, and that later messages carry only changed records.
 func TestDeltaSendsWhatThePeerLacks(t *testing.T) {
 	all, other := Knowledge{Guests: map[string]records.Guest{}}, Knowledge{Guests: map[string]records.Guest{}}
 	for i := range 1000 {

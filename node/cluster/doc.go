@@ -1,66 +1,64 @@
-// Package cluster is the other node: who belongs to the cluster and where, what both
-// nodes know of guests, which they compare, and what the peer says of itself.
+// Package cluster manages this node's relationship with its peer: membership and addresses, the
+// synchronization of guest records, the peer's advertised state, fencing, private guest networks
+// and the host watchdog.
 //
-// It must not decide who may run a guest: the lease core does.
+// The package must not decide which node may run a guest. The lease core does that.
 //
 // Invariants:
-//   - what a node says is durable before it is said;
-//   - records may come late, twice, and in any order: the newer one stands;
-//   - who has left a cluster learns nothing of it any more.
+//   - A node stores its state durably before it advertises it.
+//   - Records may arrive late, twice, or in any order. The newer record wins.
+//   - A node that has left a cluster accepts no further records from it.
 //
-// # Fence (files fence*.go)
+// # Fencing
 //
-// This part powers the other node off with the fence agents of the
-// ecosystem (package fence-agents: fence_ipmilan, fence_redfish, power strips)
-// and says so only when the device confirmed it.
+// FenceDevice powers the peer off through the standard fence agents (the fence-agents package:
+// fence_ipmilan, fence_redfish, switched PDUs) and reports success only if the device confirms it.
 //
-// It must not know guests, leases or why a node is fenced, and it decides
-// nothing. It has no drivers of its own and keeps no state: a Device is a value,
-// its methods may be called at any time from any goroutine.
+// The fencing code must not know about guests, leases or why a node is fenced, and it makes no
+// decisions. It has no drivers of its own and keeps no state. A FenceDevice is a value whose
+// methods may be called at any time from any goroutine.
 //
-// # What counts as off
+// PowerOff returns nil only after the fence agent has accepted action=off with exit code 0, and has
+// then answered action=status with both exit code 2 and the line "Status: OFF". The exit code alone
+// proves nothing, because a missing interpreter, a shell syntax error and bad arguments also exit
+// with 2. Every other outcome is an error, and the caller must then assume that the peer is alive.
 //
-// Off returns nil only after the agent accepted action=off (exit code 0) and
-// then answered action=status with exit code 2 *and* the line "Status: OFF".
-// The code alone proves nothing: a missing interpreter, a shell's syntax error
-// and bad arguments end with 2 as well. Every other outcome is an error, and
-// whoever gets one must act as if the other node were alive.
+// A failed off request is retried until the timeout, because the usual cause is an unresponsive
+// management controller. An accepted request is not repeated, because some devices restart their
+// own delay on each request.
 //
-// An off that failed is asked again until the time is up (a management
-// controller that does not answer is the usual trouble); one that was accepted
-// is not, because some devices start their own delay anew each time.
+// Before fencing, the fence agent's metadata is read, without passing any secrets. The following
+// are rejected:
+//   - Agents without a status action, because nothing could be confirmed.
+//   - Agents without a reboot action. These are fabric agents such as fence_scsi, which cut a node
+//     off from shared storage while guests on its local disks keep running.
+//   - Options that the agent does not know, because it would ignore a mistyped plug option and
+//     switch off another outlet.
 //
-// # What is refused before anything is shot
+// # Fence agent secrets
 //
-// The agent's metadata is read first, without secrets. Refused are agents
-// without a status (nothing could be confirmed), agents without a reboot action
-// (these are the fabric agents such as fence_scsi: they cut a node from shared
-// storage, while guests on its own disks run on), and options the agent does
-// not know: it would ignore a mistyped plug and switch another one off.
+// Options are passed on the fence agent's standard input, never in its arguments or environment.
+// Secrets come from files that only their owner may read. The files are read on every call, so a
+// new password needs no restart. Agent output is logged with secrets redacted, because agents do
+// print them, for example in warnings about unknown options. What an agent passes to its own
+// subprocesses is outside vmctl's control: fence_ipmilan passes the password to ipmitool as an
+// argument.
 //
-// # Secrets
+// # Fence agent processes
 //
-// Options go to the agent's standard input, never into its arguments or its
-// environment. Secrets come from files that only their owner may read; they are
-// read at every call, so a new password needs no restart. What agents print is
-// logged with the secrets taken out; agents do print them, for one when they
-// warn of an option they do not know. What an agent hands to programs of its own
-// is up to the agent (fence_ipmilan gives ipmitool the password as an argument).
+// Each fence agent runs in its own process group. The group receives SIGTERM and then SIGKILL on
+// timeout, and any remaining processes are killed when the agent exits. A fence agent does not
+// outlive this process.
 //
-// # Processes
+// # Private networks
 //
-// An agent has a process group of its own, which is ended (SIGTERM, then
-// SIGKILL) when its time is up and cleared of leftovers when it exits. It does
-// not outlive this process.
+// Networks joins the two nodes' halves of each guest-only network. The vmctl agents forward its
+// frames to each other, encrypted like all their traffic. Frames are dropped in the situations
+// where a switch would drop them.
 //
-// # Networks (files networks*.go)
+// # Watchdog
 //
-// This part joins the two halves of each network between guests alone: the agents pass its
-// frames to each other, encrypted as all that they say. Frames are dropped where a switch would.
-//
-// # Watchdog (files watchdog*.go)
-//
-// This part is the agent's end of the host's watchdog: it starts the keeper that
-// feeds the device, names the guards to it that it has to look after, and raises an
-// alarm when guests run without.
+// Watchdog is the vmctl agent's side of the host watchdog. It starts the feeder process that feeds
+// the device, registers the guards that the feeder must monitor, and raises an alarm when guests
+// run without a watchdog.
 package cluster

@@ -16,108 +16,110 @@ import (
 	"vmctl/vm/host"
 )
 
-// PurposeRecords names the connections on which the nodes compare what they
-// know of guests and witnesses.
+// PurposeRecords identifies the connections on which the nodes synchronize their guest and witness
+// records.
 const PurposeRecords = "records"
 
-// exchangeEvery is how often the nodes compare without cause.
+// syncInterval is how often the nodes synchronize when nothing has changed.
 const exchangeEvery = 15 * time.Second
 
-// exchangeRest is how long what follows at once waits for more: a guest that comes or goes
-// changes several things, and each comparison costs both hosts milliseconds.
+// minSyncGap is the pause after a sync, which batches the changes that follow. Starting or stopping
+// a guest causes several changes, and each sync costs both hosts milliseconds.
 const exchangeRest = 50 * time.Millisecond
 
-// Knowledge is everything one node tells the other: idempotent, in any order,
-// as often as one likes.
+// SyncMessage is what one node sends the other in a sync. Applying it is idempotent and independent
+// of order.
 type Knowledge struct {
 	Guests    map[string]records.Guest   `msgpack:"guests"`
 	Witnesses []Witness                  `msgpack:"witnesses"`
-	Node      Info                       `msgpack:"node"`  // empty from an earlier version
-	State     State                      `msgpack:"state"` // of the one who tells; empty from an earlier version
-	Kept      map[string][]records.Kept  `msgpack:"kept"`  // there, by guest
+	Node      Info                       `msgpack:"node"`  // empty if sent by an earlier release
+	State     State                      `msgpack:"state"` // the sender's; empty if sent by an earlier release
+	Kept      map[string][]records.Kept  `msgpack:"kept"`  // the sender's diverged disks, by guest
 	Backups   map[string]records.Backup  `msgpack:"backups,omitempty"`
 	Settings  map[string]records.Setting `msgpack:"settings,omitempty"`
 	// Versions has an entry for every guest record of the sender, and Guests then holds only
 	// those that the receiver lacks. An earlier release sends no Versions, and all records.
 	Versions map[string]records.Version `msgpack:"versions,omitempty"`
-	// More is set if the receiver lacks more records than fit into one message.
+	// More is set if the receiver is missing more records than fit into one message.
 	More bool `msgpack:"more,omitempty"`
 }
 
-// Info is what a node says of itself. Older agents say nothing: then Memory
-// is 0.
+// NodeInfo is what a node advertises about itself. Older agents advertise nothing, in which case
+// Memory is 0.
 type Info struct {
 	CPUs        int       `msgpack:"cpus"`
-	Memory      int64     `msgpack:"memory"`          // bytes that guests may take
-	Files       int64     `msgpack:"files,omitempty"` // size of the tmpfs that guests' memory is in
+	Memory      int64     `msgpack:"memory"`          // bytes available to guests
+	Files       int64     `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
 	Maintenance bool      `msgpack:"maintenance"`
-	Addr        string    `msgpack:"addr,omitempty"`      // at which the peer reaches it
-	Room        int64     `msgpack:"room,omitempty"`      // bytes that are free for guests' disks, and promised to none
-	Short       int64     `msgpack:"short,omitempty"`     // how many more are promised to guests on their way than there are
-	Grows       bool      `msgpack:"grows,omitempty"`     // it can make a replica's disks larger
-	Ledgers     bool      `msgpack:"ledgers,omitempty"`   // it keeps a ledger for each replica
-	Moves       bool      `msgpack:"moves,omitempty"`     // it gives a guest that was moved there the protection back that its user wants
-	Snapshots   bool      `msgpack:"snapshots,omitempty"` // it keeps copies of the other node's
-	Holds       bool      `msgpack:"holds,omitempty"`     // it can hold what a guest sends
-	Buckets     bool      `msgpack:"buckets,omitempty"`   // it uses the session token and the CA of a bucket
-	Lists       bool      `msgpack:"lists,omitempty"`     // it lists its guests for the peer without asking back
-	Words       []string  `msgpack:"words,omitempty"`     // those of a guest's spec that it knows beyond the last release's
-	QEMU        host.QEMU `msgpack:"qemu,omitempty"`      // what it has for guests
-	Alarm       string    `msgpack:"alarm"`               // that keeps guests from being moved there
-	Running     []string  `msgpack:"running"`             // UUIDs of the guests that run there
-	// Standbys are of the guests it has a replica of, by UUID.
+	Addr        string    `msgpack:"addr,omitempty"`      // address at which the peer can reach the node
+	Room        int64     `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
+	Short       int64     `msgpack:"short,omitempty"`     // bytes by which reservations for incoming guests exceed free space
+	Grows       bool      `msgpack:"grows,omitempty"`     // can grow a replica's disks
+	Ledgers     bool      `msgpack:"ledgers,omitempty"`   // keeps a ledger for each replica
+	Moves       bool      `msgpack:"moves,omitempty"`     // restores a guest's configured protection after a migration
+	Snapshots   bool      `msgpack:"snapshots,omitempty"` // stores copies of the peer's snapshots
+	Holds       bool      `msgpack:"holds,omitempty"`     // supports output buffering
+	Buckets     bool      `msgpack:"buckets,omitempty"`   // supports a bucket's session token and CA
+	Lists       bool      `msgpack:"lists,omitempty"`     // lists its guests for the peer without calling back
+	Words       []string  `msgpack:"words,omitempty"`     // spec fields it supports beyond those of the last release
+	QEMU        host.QEMU `msgpack:"qemu,omitempty"`      // what its QEMU offers to guests
+	Alarm       string    `msgpack:"alarm"`               // an alarm that blocks moving guests to the node
+	Running     []string  `msgpack:"running"`             // UUIDs of the guests running on the node
+	// Standbys describes the standby of each guest that the node holds a replica of, by UUID.
 	Standbys map[string]records.Standby `msgpack:"standbys,omitempty"`
-	// Lacks is what the node lacks to run those guests, where it lacks something.
+	// Lacks holds the missing prerequisites for running those guests, by UUID.
 	Lacks map[string]string `msgpack:"lacks,omitempty"`
-	// Leading are its bridges that lead to more than guests.
+	// Leading lists the node's bridges that reach beyond guests: they have a port that is not a
+	// tap, or the host has an address on them.
 	Leading []string `msgpack:"leading,omitempty"`
-	// Fallbacks are what those replicas could go back to.
+	// Fallbacks holds the earlier states that those replicas could roll back to, by UUID.
 	Fallbacks map[string]records.Fallback `msgpack:"fallbacks,omitempty"`
 }
 
-// Exchange keeps both nodes' guest records alike.
+// Exchange synchronizes the guest records, settings and backup records of the two nodes.
 type Exchange struct {
-	// Set before the first comparison.
-	Changed func(id string, record records.Guest)     // takes what the peer wrote of a guest
-	Self    func() Info                               // of this node
-	Tell    func() (State, map[string][]records.Kept) // of this node
-	Heard   func(State, map[string][]records.Kept)    // of the peer
+	// These fields must be set before the first sync.
+	Changed func(id string, record records.Guest)     // receives a newer guest record from the peer
+	Self    func() Info                               // returns this node's info
+	Tell    func() (State, map[string][]records.Kept) // returns this node's state and diverged disks
+	Heard   func(State, map[string][]records.Kept)    // receives the peer's state and diverged disks
 
 	db      *store.DB
 	members *Members
 	log     *slog.Logger
-	kick    chan struct{} // capacity 1: compare soon
+	kick    chan struct{} // capacity 1; requests a sync
 
-	// learning is held while something is learned, and while this node leaves its
-	// cluster: who has left learns nothing from a comparison under way.
+	// mergeMu is held during a merge and while this node leaves its cluster, so that a sync in
+	// progress cannot add records after the node has left.
 	learning sync.Mutex
 
 	mu      sync.Mutex
-	settled map[string]time.Time       // when both nodes were seen to know of a removal
-	theirs  Info                       // the peer's last word about itself
-	held    map[string]records.Version // of the guest records that the peer had in the last comparison; replaced, never changed
-	number  uint64                     // of that word
+	settled map[string]time.Time       // when both nodes were first seen to know of a removal
+	theirs  Info                       // the peer's latest advertised info
+	held    map[string]records.Version // the peer's record versions at the last sync; replaced, never modified
+	number  uint64                     // sequence number of peerInfo
 }
 
-// NewExchange compares nothing before it runs.
+// NewExchange returns an Exchange. Periodic syncing starts with Run.
 func NewExchange(db *store.DB, members *Members, log *slog.Logger) *Exchange {
 	return &Exchange{db: db, members: members, log: log, kick: make(chan struct{}, 1), settled: map[string]time.Time{}}
 }
 
-// Said is the peer's last word about itself, and its number; 0: none yet.
+// PeerInfo returns the peer's latest advertised info and its sequence number, which is 0 if none
+// has arrived yet.
 func (x *Exchange) Said() (Info, uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.theirs, x.number
 }
 
-// Hold keeps this node from learning anything until release is called.
+// BlockMerges keeps this node from merging the peer's records until release is called.
 func (x *Exchange) Hold() (release func()) {
 	x.learning.Lock()
 	return x.learning.Unlock
 }
 
-// Soon has the records compared soon; it never waits.
+// Trigger requests a sync in the background. It never blocks.
 func (x *Exchange) Soon() {
 	select {
 	case x.kick <- struct{}{}:
@@ -125,7 +127,7 @@ func (x *Exchange) Soon() {
 	}
 }
 
-// Run compares when kicked and now and then, until ctx ends.
+// Run syncs periodically and after each Trigger, until ctx is done.
 func (x *Exchange) Run(ctx context.Context) {
 	ticker := time.NewTicker(exchangeEvery)
 	defer ticker.Stop()
@@ -146,9 +148,9 @@ func (x *Exchange) Run(ctx context.Context) {
 	}
 }
 
-// Now compares once and returns when both nodes know what the other knew.
+// Sync synchronizes once and returns when each node has the other's records.
 func (x *Exchange) Now(ctx context.Context) error {
-	x.Hold()() // a node that joins tells nothing before it has forgotten its settings
+	x.Hold()() // a joining node must not send before it has dropped its settings
 	for range maxRounds {
 		if done, err := x.round(ctx); done || err != nil {
 			return err
@@ -157,10 +159,11 @@ func (x *Exchange) Now(ctx context.Context) error {
 	return fmt.Errorf("the guest records of the nodes still differ after %d rounds", maxRounds)
 }
 
-// maxRounds bounds the messages of one comparison.
+// maxRounds limits the number of messages in one sync.
 const maxRounds = 256
 
-// round sends one message and reads the answer. done is false if either node lacks records.
+// round sends one message and reads the answer. done is false if either node is still missing
+// records.
 func (x *Exchange) round(ctx context.Context) (done bool, err error) {
 	all, err := x.collect()
 	if err != nil {
@@ -189,11 +192,11 @@ func (x *Exchange) round(ctx context.Context) (done bool, err error) {
 	return !theirs.More && !ours.owes(theirs.versions()), x.bury(ours, theirs)
 }
 
-// Serve answers the peer's comparison.
+// Serve answers a sync request from the peer.
 func (x *Exchange) Serve(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 	var theirs, ours Knowledge
 	err := transport.Answer(conn, &theirs, func() (any, error) {
-		// Learned first: what both made at once is then seen by both.
+		// Merge before answering, so that both nodes see changes that were made concurrently.
 		if err := x.Learn(theirs); err != nil {
 			return nil, err
 		}
@@ -212,7 +215,7 @@ func (x *Exchange) Serve(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 	}
 }
 
-// moved keeps where the peer is reached, which may change with its configuration.
+// updatePeerAddr stores the peer's address, which may change with its configuration.
 func (x *Exchange) moved(theirs Knowledge, conn *wire.Conn) {
 	if err := x.members.Moved(theirs.State.Node, theirs.Node.Addr, conn.Remote()); err != nil {
 		x.log.Warn("the peer's address is not stored", "error", err)
@@ -247,7 +250,7 @@ func (x *Exchange) collect() (Knowledge, error) {
 	return k, err
 }
 
-// Learn takes over what the other node knows better.
+// Merge stores the records in a message from the peer that are newer than this node's.
 func (x *Exchange) Learn(theirs Knowledge) error {
 	x.learning.Lock()
 	defer x.learning.Unlock()
@@ -304,13 +307,13 @@ func (x *Exchange) Learn(theirs Knowledge) error {
 	return nil
 }
 
-// buryAfter is how long the record of a removed guest is kept although both
-// nodes know: a comparison that began before the removal may still be under
-// way, and would bring the guest back.
+// tombstoneTTL is how long the record of a removed guest is retained after both nodes know of the
+// removal. A sync that began before the removal may still be in progress and would bring the guest
+// back.
 const buryAfter = 10 * time.Minute
 
-// bury drops the records of removed guests that the other node has dropped, or
-// knows to be removed, some time after that was seen.
+// pruneTombstones deletes the records of removed guests tombstoneTTL after the peer was seen to
+// have deleted them or marked them removed.
 func (x *Exchange) bury(ours, theirs Knowledge) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -319,7 +322,7 @@ func (x *Exchange) bury(ours, theirs Knowledge) error {
 	for id, record := range ours.versions() {
 		other, known := held[id]
 		if !record.Removed || known && !other.Removed {
-			delete(x.settled, id) // it may have been made again
+			delete(x.settled, id) // the guest may have been recreated
 			continue
 		}
 		since, seen := x.settled[id]

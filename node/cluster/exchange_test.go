@@ -10,8 +10,8 @@ import (
 	"vmctl/store"
 )
 
-// TestWhoHasLeftLearnsNothing: a comparison may be under way when a node leaves its
-// cluster; what the other says in it would bring the other's guests back.
+// TestNoMergeAfterLeaving checks that a sync in progress cannot bring the peer's guests back after
+// this node has left the cluster.
 func TestWhoHasLeftLearnsNothing(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {

@@ -16,18 +16,18 @@ import (
 	"time"
 )
 
-// agent is a device ready to be asked.
+// fenceAgent is a validated fence agent, ready to be invoked for a device.
 type agent struct {
 	device Device
 	path   string
 	log    *slog.Logger
-	limit  time.Duration // of one call
+	limit  time.Duration // for one invocation
 }
 
-// directories is where agents are installed.
+// fenceAgentDirs lists the directories that are searched for fence agents.
 var directories = []string{"/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"}
 
-// prepare finds the agent and makes sure that it can do what is asked of it.
+// prepare locates the fence agent and verifies that it supports the required actions and options.
 func (d Device) prepare(ctx context.Context, log *slog.Logger) (*agent, error) {
 	if err := d.Check(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrAgent, err)
@@ -39,7 +39,7 @@ func (d Device) prepare(ctx context.Context, log *slog.Logger) (*agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := d.readSecrets(); err != nil { // found out before a shot is lost
+	if _, err := d.readSecrets(); err != nil { // fail early, before the fence operation
 		return nil, fmt.Errorf("%w: %w", ErrAgent, err)
 	}
 	a := &agent{device: d, path: path, log: log.With("agent", d.Agent), limit: d.timeout() / 2}
@@ -59,7 +59,8 @@ func (d Device) prepare(ctx context.Context, log *slog.Logger) (*agent, error) {
 	return a, nil
 }
 
-// Installed says whether this host has the agent; ErrMissing if not.
+// CheckInstalled returns an error wrapping ErrFenceAgentMissing if the fence agent is not installed
+// on this host.
 func (d Device) Installed() error {
 	_, err := findAgent(d.Agent)
 	return err
@@ -80,7 +81,7 @@ func findAgent(name string) (string, error) {
 	return "", fmt.Errorf("%w: there is no %s; install the package fence-agents", ErrMissing, name)
 }
 
-// metadata is what an agent says of itself (resource-agent XML).
+// fenceMetadata is a fence agent's self-description in resource-agent XML.
 type metadata struct {
 	Parameters []struct {
 		Name string `xml:"name,attr"`
@@ -92,7 +93,7 @@ type metadata struct {
 
 func parseMetadata(data []byte) (metadata, error) {
 	var m metadata
-	// Some agents' libraries write warnings first.
+	// The libraries of some agents print warnings before the XML.
 	if i := bytes.Index(data, []byte("<?xml")); i > 0 {
 		data = data[i:]
 	}
@@ -105,7 +106,7 @@ func parseMetadata(data []byte) (metadata, error) {
 	return m, nil
 }
 
-// allows says why an agent with this metadata cannot fence with d.
+// checkSupports returns an error if an agent with this metadata cannot fence with d.
 func (m metadata) allows(d Device) error {
 	actions, parameters := map[string]bool{}, map[string]bool{"nodename": true}
 	for _, a := range m.Actions {
@@ -132,8 +133,8 @@ func (m metadata) allows(d Device) error {
 	return nil
 }
 
-// ask runs one action, bounded by the limit of a call. The string is what the
-// agent printed last, without secrets.
+// invoke runs one action, limited by the agent's timeout. It also returns the last line of the
+// agent's output, with secrets redacted.
 func (a *agent) ask(ctx context.Context, action string) (*result, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.limit)
 	defer cancel()
@@ -176,8 +177,8 @@ var (
 	saysOff = regexp.MustCompile(`(?im)^\s*status:\s*off\s*$`)
 )
 
-// power is what a status answer means. Off must be said twice, by the exit code
-// and in words; everything that is not clear is Unknown.
+// power interprets the result of a status action. PowerOff requires both the exit code and the
+// output to say so. Any ambiguous result is PowerUnknown.
 func (r *result) power() Power {
 	on, off := saysOn.Match(r.stdout.kept.Bytes()), saysOff.Match(r.stdout.kept.Bytes())
 	switch {

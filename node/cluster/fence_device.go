@@ -12,27 +12,26 @@ import (
 )
 
 var (
-	// ErrAgent: the device or its agent could not be asked, or said that it
-	// failed. Nothing is known of the node's power.
+	// ErrFenceAgent means that the fence agent or its device could not be reached, or reported a
+	// failure. The node's power state is unknown.
 	ErrAgent = errors.New("fence agent failed")
-	// ErrMissing: this host does not have the agent.
+	// ErrFenceAgentMissing means that the fence agent is not installed on this host.
 	ErrMissing = fmt.Errorf("%w: it is not installed", ErrAgent)
-	// ErrNotConfirmed: the agent accepted to power the node off, but the device
-	// never said that it is off.
+	// ErrFenceNotConfirmed means that the fence agent accepted the power-off request, but the
+	// device never reported the node as off.
 	ErrNotConfirmed = errors.New("not confirmed to be off")
 )
 
-// Device says how the other node is powered off. The zero Timeout means
-// defaultTimeout.
+// FenceDevice describes how to power off the peer. A zero Timeout means defaultFenceTimeout.
 type Device struct {
 	Agent       string            `yaml:"agent"`        // name (fence_...) or absolute path
-	Options     map[string]string `yaml:"options"`      // as in the agent's manual page
-	SecretFiles map[string]string `yaml:"secret_files"` // option to the file that holds its value
-	Timeout     time.Duration     `yaml:"timeout"`      // of the whole attempt, after Delay
-	Delay       time.Duration     `yaml:"delay"`        // before the shot: longer than the other node's whole shot, on one node only
+	Options     map[string]string `yaml:"options"`      // as documented in the agent's manual page
+	SecretFiles map[string]string `yaml:"secret_files"` // maps an option to the file that holds its value
+	Timeout     time.Duration     `yaml:"timeout"`      // for the whole attempt, not counting Delay
+	Delay       time.Duration     `yaml:"delay"`        // before fencing; set on one node only, longer than the other's fence operation
 }
 
-// Bounds of a Device's times.
+// Default and limits for the durations of a FenceDevice.
 const (
 	defaultTimeout = time.Minute
 	minTimeout     = time.Second
@@ -43,18 +42,18 @@ const (
 var (
 	agentName  = regexp.MustCompile(`^fence_[A-Za-z0-9_-]+$`)
 	optionName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_-]*$`)
-	// secretName finds options that do not belong into a config file. Those that
-	// end in _script or _file name something that holds the secret.
+	// secretName matches options that do not belong in a config file. Options that end in _script,
+	// _file or _path only name something that holds the secret.
 	secretName = regexp.MustCompile(`(?i)(passw|secret|token|api_?key)`)
 	notSecret  = regexp.MustCompile(`(?i)_(script|file|path)$`)
 )
 
-// reserved are options that this package sets itself.
+// reservedFenceOptions maps the options that users may not set to the reason.
 var reserved = map[string]string{
 	"action": "vmctl sets the action itself", "option": "vmctl sets the action itself", "delay": "use `delay` in the section fence instead",
 }
 
-// Check says what is wrong with d by itself; it opens no file and asks nobody.
+// Validate checks the configuration in d. It opens no files and runs no fence agent.
 func (d Device) Check() error {
 	if !agentName.MatchString(d.Agent) && !(filepath.IsAbs(d.Agent) && printable(d.Agent)) {
 		return fmt.Errorf("fence agent %q: give a name such as fence_ipmilan, or an absolute path", d.Agent)
@@ -95,9 +94,9 @@ func (d Device) Check() error {
 	return nil
 }
 
-// checkValue refuses what would not reach an agent as it was written: agents
-// read lines, and strip spaces and quotation marks around a value. The error
-// does not have the value.
+// checkOptionValue rejects values that would not reach a fence agent unchanged. Agents read line by
+// line, and strip spaces and quotation marks around a value. The error never contains the value,
+// which may be a secret.
 func checkValue(value string) error {
 	switch {
 	case value == "":
@@ -118,7 +117,7 @@ func printable(s string) bool {
 	})
 }
 
-// plainName is an option's name as agents compare it.
+// normalizeOption returns an option name in the form that fence agents compare.
 func plainName(name string) string { return strings.ReplaceAll(strings.ToLower(name), "-", "_") }
 
 func sortedKeys(m map[string]string) []string {

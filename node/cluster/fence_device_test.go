@@ -15,7 +15,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// TestRealAgent: the agents of the package fence-agents.
+// TestRealFenceAgent checks fencing with fence_dummy from the fence-agents package.
 func TestRealAgent(t *testing.T) {
 	t.Parallel()
 	state := filepath.Join(t.TempDir(), "power")
@@ -33,14 +33,14 @@ func TestRealAgent(t *testing.T) {
 	if power, err := d.Verify(t.Context(), nil); power != Off || err != nil {
 		t.Errorf("after: %v, %v", power, err)
 	}
-	// Once more: it is off already.
+	// Fencing a node that is already off succeeds.
 	if err := d.Off(t.Context(), nil); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestRefused: no agent is asked to power off that could not confirm it, or
-// would switch something else.
+// TestUnsafeFenceAgentsAreRejected checks that no power-off is sent through an agent that could not
+// confirm it or might switch off something else.
 func TestRefused(t *testing.T) {
 	t.Parallel()
 	secret := filepath.Join(t.TempDir(), "secret")
@@ -70,7 +70,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestKnownAgents: the checks let through what people use.
+// TestCommonFenceAgents checks that commonly used agents and options pass validation.
 func TestKnownAgents(t *testing.T) {
 	t.Parallel()
 	secret := filepath.Join(t.TempDir(), "secret")
@@ -167,7 +167,7 @@ func TestParseDevice(t *testing.T) {
 	}
 }
 
-// FuzzParseDevice: what is accepted cannot write a line of its own.
+// FuzzParseDevice checks that no accepted option can inject a line into the fence agent's input.
 func FuzzParseDevice(f *testing.F) {
 	f.Add([]byte("agent: fence_ipmilan\noptions: {ip: 192.0.2.1}\nsecret_files: {password: /s}\ntimeout: 5s\ndelay: 1m"))
 	f.Add([]byte("agent: fence_x\noptions: {plug: \"1\\u2028action=on\"}"))

@@ -8,20 +8,20 @@ import (
 	"time"
 )
 
-// Power is what a device says of a node.
+// PowerState is a node's power state as reported by a fence device.
 type Power int
 
-// The answers of a device; Unknown is none.
+// Power states. PowerUnknown means that the device gave no clear answer.
 const (
 	Unknown Power = iota
 	On
 	Off
 )
 
-// String is for people.
+// String returns "unknown", "on" or "off".
 func (p Power) String() string { return [...]string{"unknown", "on", "off"}[p] }
 
-// pause is the time between two calls of an agent.
+// fenceRetryInterval is the time between two invocations of a fence agent.
 const pause = time.Second
 
 func (d Device) timeout() time.Duration {
@@ -31,11 +31,10 @@ func (d Device) timeout() time.Duration {
 	return d.Timeout
 }
 
-// Off powers the node off and returns nil only when the device confirmed that
-// it is off. It waits Delay first, and returns after Delay + Timeout at most
-// (and a second in which an agent is killed). When ctx ends it stops at once;
-// an off that was sent may still happen. Errors wrap ErrAgent or
-// ErrNotConfirmed.
+// PowerOff powers the node off and returns nil only if the device has confirmed that it is off. It
+// waits for Delay first, and returns after at most Delay + Timeout, plus one second to kill the
+// fence agent. If ctx is done it stops immediately, but a request that was already sent may still
+// take effect. Errors wrap ErrFenceAgent or ErrFenceNotConfirmed.
 func (d Device) Off(ctx context.Context, log *slog.Logger) error {
 	began := time.Now()
 	ctx, cancel := context.WithTimeoutCause(ctx, d.Delay+d.timeout(), errors.New("the fencing timeout has expired"))
@@ -56,7 +55,7 @@ func (d Device) Off(ctx context.Context, log *slog.Logger) error {
 	return a.confirm(ctx)
 }
 
-// off asks for off until the agent accepts it.
+// off repeats the off action until the fence agent accepts it.
 func (a *agent) off(ctx context.Context) error {
 	for {
 		r, said, err := a.ask(ctx, "off")
@@ -73,7 +72,7 @@ func (a *agent) off(ctx context.Context) error {
 	}
 }
 
-// confirm asks for the status until it is off.
+// confirm polls the status until the node is off.
 func (a *agent) confirm(ctx context.Context) error {
 	for {
 		power, err := a.status(ctx)
@@ -91,7 +90,7 @@ func (a *agent) confirm(ctx context.Context) error {
 	}
 }
 
-// status asks once. The power is Unknown exactly if there is an error.
+// status queries the power state once. It returns PowerUnknown if and only if it returns an error.
 func (a *agent) status(ctx context.Context) (Power, error) {
 	r, said, err := a.ask(ctx, "status")
 	if err != nil {
@@ -104,10 +103,10 @@ func (a *agent) status(ctx context.Context) (Power, error) {
 	return power, nil
 }
 
-// Verify asks the device for the node's power and changes nothing: for checks
-// of the configuration before it is needed. Off for a node that is known to be
-// up means that the device is another one's. Without an error the power is
-// known; errors wrap ErrAgent. It takes no longer than Timeout.
+// Verify queries the node's power state without changing it, to test the configuration before it is
+// needed. If a node that is known to be up is reported as off, the device belongs to another
+// machine. If the error is nil, the state is not PowerUnknown. Errors wrap ErrFenceAgent. Verify
+// takes at most Timeout.
 func (d Device) Verify(ctx context.Context, log *slog.Logger) (Power, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, d.timeout(), errors.New("the fencing timeout has expired"))
 	defer cancel()
@@ -122,7 +121,7 @@ func (d Device) Verify(ctx context.Context, log *slog.Logger) (Power, error) {
 	return power, nil
 }
 
-// sleep waits and returns why ctx ended before that, if it did.
+// sleep waits for d. If ctx is done first, it returns the cause.
 func sleep(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

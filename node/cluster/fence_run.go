@@ -14,23 +14,23 @@ import (
 )
 
 const (
-	mostOutput = 256 << 10 // bytes kept of each output; the largest metadata has 20 KiB
+	mostOutput = 256 << 10 // bytes retained per stream; the largest metadata is 20 KiB
 	grace      = 500 * time.Millisecond
 )
 
-// environment is all that agents get: no word of this process's own reaches
-// them. With PCMK_service set, for one, they would wait without bounds.
+// fenceEnv is the entire environment of a fence agent. Nothing is inherited: with PCMK_service set,
+// for example, agents would wait indefinitely.
 var environment = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root"}
 
-// result is how a run of an agent ended.
+// fenceResult is the outcome of one run of a fence agent.
 type result struct {
 	code           int
 	stdout, stderr output
 }
 
-// output keeps the beginning of what is written.
+// limitedBuffer retains the first maxFenceOutput bytes written to it.
 //
-// The buffer is not embedded: its ReadFrom would let everything in.
+// The buffer is not embedded, because its ReadFrom method would bypass the limit.
 type output struct {
 	kept bytes.Buffer
 	cut  bool
@@ -43,19 +43,19 @@ func (o *output) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// run runs an agent with input on its standard input until it exits or ctx
-// ends. An error means that it has no exit code of its own.
+// runFenceAgent runs a fence agent with input on its standard input, until it exits or ctx is done.
+// An error means that the agent produced no exit code.
 func run(ctx context.Context, path string, input []byte) (*result, error) {
 	cmd := exec.Command(path)
 	var r result
 	cmd.Dir, cmd.Env = "/", environment
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(input), &r.stdout, &r.stderr
-	cmd.WaitDelay = grace // a child that left the group may hold the pipes
+	cmd.WaitDelay = grace // a child that left the process group may hold the pipes open
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := context.Cause(ctx); err != nil {
 		return &r, err
 	}
-	// The death signal is sent when the thread that started the agent ends.
+	// Pdeathsig fires when the thread that started the agent exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {
@@ -70,7 +70,7 @@ func run(ctx context.Context, path string, input []byte) (*result, error) {
 			return
 		case <-ctx.Done():
 		}
-		_ = syscall.Kill(group, syscall.SIGTERM) // agents log out of their device then
+		_ = syscall.Kill(group, syscall.SIGTERM) // lets the agent log out of its device
 		select {
 		case <-ended:
 		case <-time.After(grace):
@@ -80,9 +80,9 @@ func run(ctx context.Context, path string, input []byte) (*result, error) {
 	waitError := waitExit(cmd.Process.Pid)
 	close(ended)
 	<-watched
-	// The agent is not reaped yet, so that the group's number is still its own.
+	// The agent has not been reaped yet, so its process group ID cannot have been reused.
 	_ = syscall.Kill(group, syscall.SIGKILL)
-	_ = cmd.Wait() // the exit code says it all
+	_ = cmd.Wait() // only the exit code matters
 	if waitError != nil {
 		return &r, waitError
 	}
@@ -95,7 +95,7 @@ func run(ctx context.Context, path string, input []byte) (*result, error) {
 	return &r, nil
 }
 
-// waitExit waits for the exit of a child without reaping it.
+// waitExit waits for a child process to exit, without reaping it.
 func waitExit(pid int) error {
 	for {
 		err := unix.Waitid(unix.P_PID, pid, nil, unix.WEXITED|unix.WNOWAIT, nil)

@@ -15,12 +15,12 @@ import (
 	"vmctl/vm/parse"
 )
 
-const mostSecret = 4096 // bytes of a secret
+const mostSecret = 4096 // in bytes
 
-// readSecret reads a secret: one line of a regular file that nobody but its
-// owner may read.
+// readSecret reads a secret from path, which must be a regular file with a single line that only
+// its owner can access.
 func readSecret(path string) (string, error) {
-	// A FIFO must not hold a shot up.
+	// O_NONBLOCK keeps a FIFO from blocking a fence operation.
 	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return "", fmt.Errorf("read a secret: %w", err)
@@ -50,7 +50,7 @@ func readSecret(path string) (string, error) {
 	return secret, nil
 }
 
-// readSecrets reads all secrets, by option.
+// readSecrets returns all secrets, keyed by option name.
 func (d Device) readSecrets() (map[string]string, error) {
 	secrets := map[string]string{}
 	for _, name := range sortedKeys(d.SecretFiles) {
@@ -63,16 +63,16 @@ func (d Device) readSecrets() (map[string]string, error) {
 	return secrets, nil
 }
 
-// redactor takes secrets out of what is logged.
+// redactor removes secrets from text that is logged.
 type redactor struct {
-	forms   []string // every way a secret may be written, the longest first
+	forms   []string // all encodings of the secrets, longest first
 	longest int
 }
 
 func newRedactor(secrets []string) redactor {
 	var r redactor
 	for _, s := range secrets {
-		// Agents print options as they are, in URLs, in headers and quoted by Python or a shell.
+		// Agents print options verbatim, in URLs, in headers, and quoted by Python or a shell.
 		r.forms = append(r.forms, s, url.QueryEscape(s), url.PathEscape(s), base64.StdEncoding.EncodeToString([]byte(s)),
 			strings.ReplaceAll(s, `\`, `\\`), strings.ReplaceAll(strings.ReplaceAll(s, `\`, `\\`), `'`, `\'`), strings.ReplaceAll(s, `'`, `'"'"'`))
 	}
@@ -84,8 +84,8 @@ func newRedactor(secrets []string) redactor {
 	return r
 }
 
-// clean takes the secrets out of text. Of a text that was cut, the end goes
-// too: it may be the beginning of a secret.
+// clean removes the secrets from text. If the text was truncated, clean also drops its tail, which
+// may be the beginning of a secret.
 func (r redactor) clean(text string, cut bool) string {
 	for _, form := range r.forms {
 		text = strings.ReplaceAll(text, form, "***")
@@ -96,7 +96,7 @@ func (r redactor) clean(text string, cut bool) string {
 	return strings.TrimSpace(strings.ToValidUTF8(text, "?"))
 }
 
-// brief is text for one line of a log or an error.
+// abbreviate collapses text to one line and truncates it to maxLen bytes, for a log or an error.
 func brief(text string, most int) string {
 	text = strings.Join(strings.Fields(text), " ")
 	if len(text) > most {

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// TestMain lets the tests run together: they mostly wait.
+// TestMain raises the parallelism, because these tests mostly wait.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if err := flag.Set("test.parallel", "16"); err != nil {
@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// head is how the agents of these tests begin: they note every call.
+// fakeAgentPrelude is the common start of the fake fence agents. It records every call.
 const head = `#!/bin/sh
 action= password=
 input=$(cat)
@@ -49,7 +49,7 @@ fi
 status() { echo "Status: $1"; case $1 in OFF) exit 2;; ON) exit 0;; esac; exit 1; }
 `
 
-// script writes an agent: body is run for off and status.
+// newFakeDevice writes a fake fence agent that runs body for the off and status actions.
 func script(t *testing.T, body string) Device {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "agent")
@@ -59,7 +59,7 @@ func script(t *testing.T, body string) Device {
 
 func write(t *testing.T, path, text string, mode os.FileMode) {
 	t.Helper()
-	// A child forked meanwhile would hold the file open for writing.
+	// A concurrently forked child would hold the file open for writing, and exec would fail.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	if err := os.WriteFile(path, []byte(text), mode); err != nil {
@@ -67,7 +67,7 @@ func write(t *testing.T, path, text string, mode os.FileMode) {
 	}
 }
 
-// left is what an agent of script left in a file beside it.
+// readAgentFile returns the content of a file that a fake fence agent wrote next to itself.
 func left(t *testing.T, d Device, name string) string {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join(filepath.Dir(d.Agent), name))
@@ -81,8 +81,8 @@ func calls(t *testing.T, d Device) string {
 	return strings.Join(strings.Fields(left(t, d, "calls")), " ")
 }
 
-// watched is a log that calls enough when it has said something so often: how long
-// an agent takes is the machine's affair.
+// triggerLogger returns a logger that calls trigger once key=value has been logged the given number
+// of times. This keeps the tests independent of the machine's speed.
 func watched(to io.Writer, key, value string, times int, enough func()) *slog.Logger {
 	var mu sync.Mutex
 	return slog.New(slog.NewJSONHandler(to, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
@@ -101,7 +101,7 @@ func TestOff(t *testing.T) {
 	for _, test := range []struct {
 		name, body, calls string
 		timeout           time.Duration
-		stop              string // given up when the agent has answered to this twice
+		stop              string // cancel once the agent has answered this action twice
 		want              error
 		says              string
 	}{
@@ -147,8 +147,8 @@ func TestOff(t *testing.T) {
 	}
 }
 
-// TestHang: nothing of an agent's group is left when its time is up, though it
-// ignores SIGTERM and has children that hold its outputs.
+// TestHungFenceAgentIsKilled checks that a timeout kills the agent's whole process group, even if
+// the agent ignores SIGTERM and its children hold its output open.
 func TestHang(t *testing.T) {
 	t.Parallel()
 	d := script(t, `trap "" TERM; sleep 1000 & echo $! >"$here/child"; echo $$ >"$here/self"; wait; sleep 1000`)
@@ -159,7 +159,7 @@ func TestHang(t *testing.T) {
 		}
 		if left(t, d, "self") != "" || d.Timeout > time.Minute {
 			break
-		} // else it had no time to begin, which shows nothing
+		} // otherwise the agent had no time to start, which proves nothing
 	}
 	for _, file := range []string{"child", "self"} {
 		pid, err := strconv.Atoi(strings.TrimSpace(left(t, d, file)))
@@ -170,12 +170,12 @@ func TestHang(t *testing.T) {
 	}
 }
 
-// TestLeftovers: a child that outlives its agent is ended with it, and does not
-// hold the answer up.
+// TestFenceAgentChildrenAreKilled checks that a child that outlives its agent is killed and does
+// not delay the result.
 func TestLeftovers(t *testing.T) {
 	t.Parallel()
 	d := script(t, `sleep 1000 & echo $! >"$here/child"; case $action in off) exit 0;; status) status OFF;; esac`)
-	d.Timeout = 2 * time.Minute // half of it for one call
+	d.Timeout = 2 * time.Minute // one call may take half of this
 	began := time.Now()
 	if err := d.Off(t.Context(), nil); err != nil || time.Since(began) > d.Timeout/4 {
 		t.Errorf("got %v after %v", err, time.Since(began))
@@ -187,8 +187,8 @@ func TestLeftovers(t *testing.T) {
 	gone(t, pid)
 }
 
-// gone waits until a process is no more, or a zombie that its new parent has
-// not yet noticed.
+// waitForProcessExit waits until a process is gone, or is a zombie that its new parent has not
+// reaped yet.
 func gone(t *testing.T, pid int) {
 	t.Helper()
 	deadline := time.Now().Add(5 * time.Second)
@@ -249,8 +249,8 @@ func TestDelay(t *testing.T) {
 	}
 }
 
-// TestSecrets: a secret reaches the agent on its standard input alone, and
-// nobody else though the agent prints it in every way.
+// TestFenceSecrets checks that a secret reaches the agent only on its standard input, and appears
+// in no log or error although the agent prints it in several forms.
 func TestSecrets(t *testing.T) {
 	t.Parallel()
 	const secret = `p@ss'w\rd=100%`

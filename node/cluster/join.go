@@ -17,7 +17,7 @@ import (
 	"vmctl/store"
 )
 
-// tokenLife is how long a join token is good.
+// tokenTTL is how long a join token is valid.
 const tokenLife = time.Hour
 
 func (m *Members) NewToken() (api.Token, error) {
@@ -40,18 +40,18 @@ func (m *Members) NewToken() (api.Token, error) {
 	return api.Token{Token: token.String(), Expires: api.Time{Time: expires}}, nil
 }
 
-// joinExtra is what a joining node learns beside its identity.
+// joinExtra is the cluster state that a joining node receives along with its identity.
 type joinExtra struct {
 	Members   []Member  `msgpack:"members"`
 	Witnesses []Witness `msgpack:"witnesses"`
-	Joins     uint64    `msgpack:"joins,omitempty"` // with this one; 0 from an earlier version
-	// Mode is the third vote; empty from an earlier version. The lease core hears of it
-	// by a heartbeat, as ever: this says what to wait for.
+	Joins     uint64    `msgpack:"joins,omitempty"` // including this join; 0 from an earlier release
+	// Mode is the cluster's tiebreaker mode, or empty from an earlier release. The lease core still
+	// learns the mode from a heartbeat. This field only tells the joining node what to wait for.
 	Mode ha.Mode `msgpack:"mode,omitempty"`
 }
 
-// Admit answers a node that asks to join: its token is used up and the node is
-// a member, durably and at once, before it gets its certificate.
+// Admit handles a join request. The token is consumed and the node is durably recorded as a member
+// before it receives its certificate.
 func (m *Members) Admit(request transport.JoinRequest, from net.Addr, mode ha.Mode) (transport.JoinReply, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -87,7 +87,7 @@ func (m *Members) Admit(request transport.JoinRequest, from net.Addr, mode ha.Mo
 	return reply, m.save(record)
 }
 
-// useToken marks a token used, or says why it is not good.
+// useToken marks a token as used, or returns why it is invalid.
 func (m *Members) useToken(hash, node string) error {
 	return m.db.Update(func(tx *store.Tx) error {
 		row, err := tokenTable.Get(tx, hash)
@@ -107,8 +107,8 @@ func (m *Members) useToken(hash, node string) error {
 	})
 }
 
-// seenAddr replaces an unspecified host in an advertised address by the one
-// the connection came from.
+// resolveAdvertised replaces a wildcard host in an advertised address with the source address of
+// the connection.
 func seenAddr(advertised string, from net.Addr) string {
 	_, port, err := net.SplitHostPort(advertised)
 	if err != nil || !anyHost(advertised) {
@@ -121,15 +121,15 @@ func seenAddr(advertised string, from net.Addr) string {
 	return net.JoinHostPort(seen, port)
 }
 
-// anyHost says whether an address leaves the host out, or says "any".
+// hasWildcardHost reports whether the host of addr is empty or unspecified, such as 0.0.0.0.
 func anyHost(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	ip := net.ParseIP(host)
 	return err == nil && (host == "" || ip != nil && ip.IsUnspecified())
 }
 
-// isOwn says whether an address is that of this node, which listens at own: the same port of
-// an address that this host has.
+// isOwnAddr reports whether addr refers to this node, which listens on own. That is the case if
+// addr has the same port and one of this host's IP addresses.
 func isOwn(addr, own string) bool {
 	host, port, err := net.SplitHostPort(addr)
 	_, ownPort, ownErr := net.SplitHostPort(own)
@@ -146,8 +146,8 @@ func isOwn(addr, own string) bool {
 	})
 }
 
-// Join makes this node a member, and says what the cluster's third vote is; empty:
-// it is not known yet.
+// Join joins the cluster of the node at addr and returns the cluster's tiebreaker mode, or "" if
+// that is not known yet.
 func (m *Members) Join(ctx context.Context, addr, text string) (ha.Mode, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -183,7 +183,7 @@ func (m *Members) Join(ctx context.Context, addr, text string) (ha.Mode, error) 
 	return extra.Mode, m.save(Cluster{Identity: id.Sealed, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins})
 }
 
-// Meet keeps another address of the peer if it answers there.
+// SetPeerAddr stores a new address for the peer, after verifying that the peer answers there.
 func (m *Members) Meet(ctx context.Context, addr string) error {
 	record, id := m.Current()
 	peerNode, ok := record.PeerOf(m.self)
@@ -207,8 +207,8 @@ func (m *Members) Meet(ctx context.Context, addr string) error {
 	return errors.Join(conn.Close(), m.save(record))
 }
 
-// keepReachable prefers the address a node was just reached at over one that
-// says "any".
+// preferDialedAddr returns the advertised address, or the address just dialed if the advertised one
+// is invalid or has a wildcard host.
 func keepReachable(told, used string) string {
 	if _, _, err := net.SplitHostPort(told); err != nil || anyHost(told) {
 		return used
@@ -216,8 +216,8 @@ func keepReachable(told, used string) string {
 	return told
 }
 
-// ConnectError gives a failed connection the code users see, and says what to do
-// about one that nobody answers, or that another than the token's maker does.
+// ConnectError converts a connection error to an API error. unreachableHint is shown if nothing
+// answers, and wrongPeerHint if the answer comes from a host that did not issue the token.
 func ConnectError(err error, silent, stranger string) error {
 	var refused *wire.Refused
 	switch {

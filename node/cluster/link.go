@@ -7,25 +7,25 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Link is the other node as its replicas need it.
+// Link gives replication access to the peer.
 type Link struct {
 	Members  *Members
 	Exchange *Exchange
 	Core     *lease.Decider
 }
 
-// Dial connects to it for a purpose.
+// Dial opens a connection to the peer for the given purpose.
 func (l Link) Dial(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	return l.Members.Dial(ctx, purpose, guest, opts)
 }
 
-// Compare has both nodes know the same of their guests.
+// SyncRecords synchronizes the guest records with the peer.
 func (l Link) Compare(ctx context.Context) error { return l.Exchange.Now(ctx) }
 
-// Heard says whether the lease core hears it.
+// IsReachable reports whether the lease core has recently received a message from the peer.
 func (l Link) Heard() bool { return l.Core.PeerHeard() }
 
-// Said is its last word about itself.
+// Info returns the peer's latest advertised info.
 func (l Link) Said() Info {
 	said, _ := l.Exchange.Said()
 	return said

@@ -23,11 +23,11 @@ import (
 
 var nameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$`)
 
-// ValidName says whether a node or a cluster can have the name.
+// IsValidName reports whether name is a valid node or cluster name.
 func ValidName(name string) bool { return nameForm.MatchString(name) }
 
-// Members holds the cluster this node is in. Its record is replaced whole
-// under the lock and durable before it is used.
+// Members holds this node's cluster membership. The record is replaced as a whole under the lock,
+// and is durable before it is used.
 type Members struct {
 	db   *store.DB
 	self string
@@ -35,22 +35,23 @@ type Members struct {
 
 	mu       sync.Mutex
 	record   Cluster
-	identity *transport.Identity // nil: in no cluster
-	lost     bool                // the peer did not answer at its address when it was dialled last
+	identity *transport.Identity // nil if the node is not in a cluster
+	lost     bool                // the last dial of the peer got no answer
 }
 
-// NewMembers is of a node that is reached at addr; Load reads what is stored.
+// NewMembers returns the membership of node self, which advertises addr. Call Load to read the
+// stored state.
 func NewMembers(db *store.DB, self, addr string) *Members {
 	return &Members{db: db, self: self, addr: addr}
 }
 
-// NoCluster is the API's answer where a cluster is needed for what was asked.
+// NotInClusterError returns the API error for an operation that requires a cluster.
 func NoCluster(what string) error {
 	return api.Errorf(api.Conflict, "%s: this node is not in a cluster", what).
 		WithHint("Run `vmctl cluster init NAME` or `vmctl cluster join ADDR:PORT --token TOKEN` on this node.")
 }
 
-// Load reads the stored cluster.
+// Load reads the stored cluster record.
 func (m *Members) Load() error {
 	var row store.Row[Cluster]
 	err := m.db.View(func(tx *store.Tx) (err error) {
@@ -70,7 +71,7 @@ func (m *Members) Load() error {
 	return m.Moved(m.self, m.addr, nil)
 }
 
-// save makes record durable, then current. The lock must be held.
+// save stores record durably and then makes it current. The caller must hold m.mu.
 func (m *Members) save(record Cluster) error {
 	identity, err := transport.Open(record.Identity)
 	if err != nil {
@@ -93,13 +94,13 @@ func (m *Members) Current() (Cluster, *transport.Identity) {
 	return m.record, m.identity
 }
 
-// Identity is the node's own, nil while it is in no cluster.
+// Identity returns this node's identity, or nil if the node is not in a cluster.
 func (m *Members) Identity() *transport.Identity {
 	_, id := m.Current()
 	return id
 }
 
-// Peer is the other node, if there is one.
+// Peer returns the other node and reports whether there is one.
 func (m *Members) Peer() (Member, bool) {
 	record, id := m.Current()
 	if id == nil {
@@ -117,9 +118,9 @@ func (r Cluster) PeerOf(self string) (Member, bool) {
 	return Member{}, false
 }
 
-// Moved keeps a member's address if what it says of it has changed. from is where it
-// was just reached. One that leaves its host out says nothing new when its host gets
-// another address: it is where it comes from once nobody answers at the old one.
+// UpdateAddr stores a member's address if its advertised address has changed. from is the remote
+// address of the current connection. A member that advertises a wildcard host does not announce a
+// change of its IP address, so from is adopted once the member stops answering at the old address.
 func (m *Members) Moved(name, told string, from net.Addr) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -135,7 +136,8 @@ func (m *Members) Moved(name, told string, from net.Addr) error {
 	member := &record.Members[i]
 	known := member.Told != ""
 	member.Told = told
-	// One that leaves its host out, and has not said so before, is where it was found.
+	// A member that advertises a wildcard host for the first time keeps the address at which it was
+	// found.
 	if addr := told; from == nil || !anyHost(told) {
 		member.Addr = addr
 	} else if known {
@@ -144,7 +146,7 @@ func (m *Members) Moved(name, told string, from net.Addr) error {
 	return m.save(record)
 }
 
-// Member refuses nodes that are not in the cluster now.
+// CheckMember returns an error if node is not currently a member of the cluster.
 func (m *Members) Member(node string) error {
 	record, _ := m.Current()
 	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == node }) {
@@ -153,7 +155,7 @@ func (m *Members) Member(node string) error {
 	return nil
 }
 
-// Dial connects to the peer for a purpose.
+// Dial opens a connection to the peer for the given purpose.
 func (m *Members) Dial(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	to, ok := m.Peer()
 	if !ok {
@@ -188,7 +190,7 @@ func (m *Members) Found(name string) error {
 	return m.save(Cluster{Identity: id.Sealed, Members: []Member{{Name: m.self, Addr: m.addr, Told: m.addr}}})
 }
 
-// Witness finds the witness with an id.
+// Witness returns the witness with the given ID and reports whether it exists.
 func (r Cluster) Witness(id ha.NodeID) (Witness, bool) {
 	for _, w := range r.Witnesses {
 		if w.ID == string(id) {
@@ -198,8 +200,8 @@ func (r Cluster) Witness(id ha.NodeID) (Witness, bool) {
 	return Witness{}, false
 }
 
-// Named has a text of the lease core name witnesses as people do. Their ids come from
-// their keys.
+// ReplaceWitnessIDs replaces the witness IDs in a message of the lease core with the witnesses'
+// names. The IDs are derived from keys and mean nothing to users.
 func (m *Members) Named(text string) string {
 	record, _ := m.Current()
 	for _, w := range record.Witnesses {
@@ -210,7 +212,7 @@ func (m *Members) Named(text string) string {
 	return text
 }
 
-// AddWitnesses keeps what the peer, or an enrolment, told of witnesses.
+// AddWitnesses stores witnesses learned from the peer or from an enrollment.
 func (m *Members) AddWitnesses(told []Witness) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -248,7 +250,8 @@ func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, erro
 	return nil, fmt.Errorf("connect to %s: its address is not known yet: %w", to, transport.ErrUnreachable)
 }
 
-// Leave forgets the cluster and the guests of its other node, durably and at once.
+// Leave durably deletes the cluster record and the records of the peer's guests, in one
+// transaction.
 func (m *Members) Leave(alone ha.Cluster, theirs []string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"vmctl/store"
 )
 
-// TestFoundWhereItComesFrom: a peer that listens at every address of its host, and whose
-// host gets another one, is found there; but not while it answers where it was.
+// TestWildcardPeerChangesAddress checks that a peer that listens on a wildcard address is followed
+// to its new IP address, but only after it has stopped answering at the old one.
 func TestFoundWhereItComesFrom(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {

@@ -14,25 +14,26 @@ import (
 	"vmctl/vm/network"
 )
 
-// Purpose names the connections. Each carries one network one way.
+// PurposeNetwork identifies the connections that carry private networks. Each connection carries
+// one network in one direction.
 const Purpose = "network"
 
 const (
 	kindFrame       wire.Kind = 16
 	look                      = time.Second / 2
-	networksSilence           = 3 * time.Second // after which a connection is given up
+	networksSilence           = 3 * time.Second // after which a connection is closed
 )
 
-// Networks are those that guests of the pair have cards on.
+// Networks connects the private guest networks of the two nodes.
 type Networks struct {
 	Specs func() []vm.Spec
 	Dial  func(ctx context.Context, purpose, name string, opts wire.Options) (*wire.Conn, error)
 	Log   *slog.Logger
 
-	trunks sync.Map // an *os.File by name
+	trunks sync.Map // network name to *os.File
 }
 
-// Run keeps them joined until ctx ends.
+// Run keeps every network that a guest uses connected to the peer, until ctx is done.
 func (n *Networks) Run(ctx context.Context) {
 	joined := map[string]func(){}
 	task.Every(ctx, look, func() {
@@ -63,7 +64,7 @@ func (n *Networks) join(ctx context.Context, name string) {
 	for ; ctx.Err() == nil; task.Pause(ctx, look) {
 		conn, err := n.Dial(ctx, Purpose, name, wire.Options{ReadTimeout: networksSilence, WriteTimeout: networksSilence})
 		if err != nil {
-			continue // that the peer is away has its alarm
+			continue // an unreachable peer has its own alarm
 		}
 		if err := n.send(ctx, name, conn); err != nil {
 			n.Log.Warn("a network does not lead to the other node", "network", name, "error", err)
@@ -72,7 +73,8 @@ func (n *Networks) join(ctx context.Context, name string) {
 	}
 }
 
-// send passes frames on as long as the peer answers. The trunk is new each time: no old frame waits there.
+// send forwards frames for as long as the peer answers. It opens a new trunk each time, so that no
+// stale frames are queued.
 func (n *Networks) send(ctx context.Context, name string, conn *wire.Conn) error {
 	defer conn.Close()
 	trunk, err := network.Trunk(name)
@@ -96,7 +98,7 @@ func (n *Networks) send(ctx context.Context, name string, conn *wire.Conn) error
 	}
 }
 
-// Serve takes the peer's frames, and says all the time that it does.
+// Serve receives the peer's frames and sends keepalives in return.
 func (n *Networks) Serve(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, networksSilence)
 	defer task.Start(ctx, func(ctx context.Context) {

@@ -13,17 +13,16 @@ import (
 	"vmctl/store"
 )
 
-// State is what a node tells the other of itself, with every comparison of
-// records.
+// NodeState is the administrative state that a node sends its peer with every sync.
 type State struct {
 	Node        string `msgpack:"node"`
-	Version     uint64 `msgpack:"version"` // rises with every change of the two below
+	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
 	Maintenance bool   `msgpack:"maintenance"`
-	Down        bool   `msgpack:"down"` // it was shut down on purpose
+	Down        bool   `msgpack:"down"` // the node was shut down deliberately
 }
 
-// announced says what keeps the node from taking guests, or that it may be away
-// at any moment; empty: nothing.
+// describe returns why the node accepts no guests and may go offline at any moment, or "" if it is
+// in service.
 func (s State) announced() string {
 	switch {
 	case s.Down && s.Maintenance:
@@ -36,7 +35,7 @@ func (s State) announced() string {
 	return ""
 }
 
-// remedy is how that ends.
+// remedy returns the instructions for putting the node back in service.
 func (s State) remedy() string {
 	switch off := "`vmctl node maintenance off` on " + s.Node; {
 	case s.Down && s.Maintenance:
@@ -48,44 +47,44 @@ func (s State) remedy() string {
 	}
 }
 
-// Peer tells a peer that is away because someone wanted it from one that
-// failed. Nothing here decides about guests: leases do.
+// Peer tracks the peer's state, to distinguish a planned absence from a failure. It makes no
+// decisions about guests. Leases do that.
 type Peer struct {
 	db      *store.DB
 	alarms  *events.Alarms
 	journal *events.Journal
 	log     *slog.Logger
 
-	storing sync.Mutex // held while the peer's word is taken
+	storing sync.Mutex // serializes updates of the stored state
 
 	mu    sync.Mutex
 	state State
-	lost  bool   // the lease core does not hear it
-	text  string // of the core
-	away  bool   // lost, and that was announced
+	lost  bool   // the lease core receives nothing from the peer
+	text  string // the lease core's description of the loss
+	away  bool   // lost, and the peer had announced it
 	kept  map[string][]records.Kept
 }
 
-// NewPeer knows nothing of the peer before Load.
+// NewPeer returns a Peer without any state. Call Load to read the stored state.
 func NewPeer(db *store.DB, journal *events.Journal, alarms *events.Alarms, log *slog.Logger) *Peer {
 	return &Peer{db: db, alarms: alarms, journal: journal, log: log}
 }
 
-// HeardKept takes what the peer says of the disks that it keeps.
+// SetDivergedDisks stores the diverged disks that the peer reports, by guest.
 func (p *Peer) HeardKept(kept map[string][]records.Kept) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.kept = kept
 }
 
-// KeptOf is what the peer said last of a guest's kept disks.
+// DivergedDisks returns the peer's name and the diverged disks that it last reported for a guest.
 func (p *Peer) KeptOf(guest string) (node string, list []records.Kept) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.state.Node, p.kept[guest]
 }
 
-// Load reads what the peer said last, perhaps to an earlier agent.
+// Load reads the peer's last advertised state, which a previous agent may have stored.
 func (p *Peer) Load(name string) error {
 	err := p.db.View(func(tx *store.Tx) error {
 		row, err := peerTable.Get(tx, name)
@@ -100,11 +99,11 @@ func (p *Peer) Load(name string) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.reduced() // whether the peer is silent is not known yet
+	p.reduced() // whether the peer is reachable is not known yet
 	return nil
 }
 
-// Forget is called when the peer is another node, or the same made anew.
+// Forget drops the peer's state. It is called when the peer is replaced or reinstalled.
 func (p *Peer) Forget(name string) error {
 	p.storing.Lock()
 	defer p.storing.Unlock()
@@ -115,14 +114,14 @@ func (p *Peer) Forget(name string) error {
 	return p.db.Update(func(tx *store.Tx) error { return peerTable.Remove(tx, name) })
 }
 
-// Heard takes what the peer says of itself. It may come late.
+// SetState stores the peer's advertised state, unless a newer version is already known.
 func (p *Peer) Heard(state State) {
 	p.storing.Lock()
 	defer p.storing.Unlock()
 	if state.Version <= p.state.Version && state.Node == p.state.Node {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.judge() // an earlier agent may have left the alarm that the peer is silent
+		p.judge() // a previous agent may have left the peer-lost alarm raised
 		return
 	}
 	err := p.db.Update(func(tx *store.Tx) error {
@@ -138,7 +137,7 @@ func (p *Peer) Heard(state State) {
 	p.judge()
 }
 
-// Silent is the lease core's word on whether the peer is heard.
+// SetLost records whether the lease core has lost contact with the peer.
 func (p *Peer) Silent(lost bool, text string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -146,11 +145,11 @@ func (p *Peer) Silent(lost bool, text string) {
 	p.judge()
 }
 
-// judge raises and ends the alarms about the peer. The lock must be held.
+// updateAlarms raises and clears all alarms about the peer. The caller must hold p.mu.
 func (p *Peer) judge() {
 	state := p.state.announced()
-	// A node that comes back says so before its heartbeats are heard, perhaps:
-	// it stays expected until then.
+	// A returning node may advertise that it is back before its heartbeats arrive. Its absence
+	// counts as planned until they do.
 	away := p.lost && (state != "" || p.away)
 	if away != p.away {
 		p.away = away
@@ -164,23 +163,24 @@ func (p *Peer) judge() {
 	p.reduced()
 }
 
-// reduced raises and ends the alarms that the peer announced. The lock must be
-// held.
+// updatePlannedAlarms raises and clears the alarms about the peer's maintenance or deliberate
+// shutdown. The caller must hold p.mu.
 func (p *Peer) reduced() {
 	state := p.state.announced()
 	p.alarms.Set("peer-off", "", p.state.Down && !p.state.Maintenance, "protection is reduced: "+state+" on purpose")
 	p.alarms.Set("peer-maintenance", "", p.state.Maintenance, "protection is reduced: "+state)
 }
 
-// Announced is what the peer said of itself that lasts, for people.
+// DescribeState describes the peer's maintenance or shutdown for display. It returns "" if the peer
+// is in service.
 func (p *Peer) Announced() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.state.announced()
 }
 
-// Refusal is why the peer is no target for a guest; nil: it is one. While it is
-// up it takes over all the same when this node dies, for nobody else could.
+// CheckAcceptsGuests returns an error if guests may not be moved to the peer. A running peer still
+// takes over if this node fails, because no other node could.
 func (p *Peer) Refusal() error {
 	p.mu.Lock()
 	state := p.state
@@ -191,7 +191,7 @@ func (p *Peer) Refusal() error {
 	return fmt.Errorf("the peer does not accept guests: %s (%s)", state.announced(), state.remedy())
 }
 
-// Word is the state of a member for people and programs.
+// MemberState returns the peer's state as shown in the API.
 func (p *Peer) Word() api.MemberState {
 	p.mu.Lock()
 	defer p.mu.Unlock()

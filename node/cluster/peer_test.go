@@ -10,8 +10,8 @@ import (
 	"vmctl/node/records"
 )
 
-// TestNeighbour: a peer that is away because someone wanted it is no failure,
-// and one that fails is one, in whatever order the news come.
+// TestPeerAlarms checks that a planned absence is not reported as a failure and that a failure is,
+// in whatever order the updates arrive.
 func TestNeighbour(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
@@ -43,7 +43,7 @@ func TestNeighbour(t *testing.T) {
 
 	in(3, true, false)
 	d.Want(t, "maintenance", []string{"peer-maintenance"}, []string{"peer-maintenanceon"})
-	in(2, false, false) // late
+	in(2, false, false) // stale version
 	d.Want(t, "a late word", []string{"peer-maintenance"}, nil)
 	if err := p.Refusal(); err == nil || !strings.Contains(err.Error(), "b is in maintenance (use `vmctl node maintenance off` on b)") {
 		t.Errorf("a peer in maintenance: %v", err)
@@ -51,13 +51,13 @@ func TestNeighbour(t *testing.T) {
 	p.Silent(true, "b was not heard")
 	d.Want(t, "away", []string{"peer-maintenance"}, []string{"peer-away"})
 
-	p = fresh() // this agent is restarted meanwhile
+	p = fresh() // simulate an agent restart
 	if err := p.Load("b"); err != nil {
 		t.Fatal(err)
 	}
 	p.Silent(true, "b was not heard")
 	d.Want(t, "away, after a restart here", []string{"peer-maintenance"}, []string{"peer-away"})
-	in(4, false, false) // it says so before it is heard
+	in(4, false, false) // the state arrives before the heartbeats
 	d.Want(t, "the end of maintenance", nil, []string{"peer-maintenanceoff"})
 	p.Silent(false, "")
 	d.Want(t, "heard again", nil, []string{"peer-back"})
@@ -76,7 +76,7 @@ func TestNeighbour(t *testing.T) {
 		t.Errorf("announced %q, %q", got, p.Word())
 	}
 	p.HeardKept(map[string][]records.Kept{"web": {{Epoch: 7}}})
-	if err := p.Forget("b"); err != nil { // the pair is made anew
+	if err := p.Forget("b"); err != nil { // the cluster is formed again
 		t.Fatal(err)
 	}
 	if node, kept := p.KeptOf("web"); kept != nil {

@@ -7,45 +7,45 @@ import (
 	"vmctl/store"
 )
 
-// Cluster is who belongs to the cluster and where they are. Mode and
-// witness in force are the lease core's business (records.Shared).
+// Cluster is the stored record of the cluster's members and their addresses. The active tiebreaker
+// mode and witness are stored by the lease core in records.Shared.
 type Cluster struct {
 	Identity  transport.Sealed `msgpack:"identity"`
 	Members   []Member         `msgpack:"members"`
-	Witnesses []Witness        `msgpack:"witnesses"` // every one that may still be asked, newest last
-	// Joins counts the nodes that were admitted, by whichever node: one that replaces a
-	// lost one under its name is told from it by that.
+	Witnesses []Witness        `msgpack:"witnesses"` // all that may still be contacted, newest last
+	// Joins counts the nodes admitted by either member. It distinguishes a replacement node from
+	// the lost node of the same name.
 	Joins uint64 `msgpack:"joins,omitempty"`
 }
 
 type Member struct {
 	Name string `msgpack:"name"`
 	Addr string `msgpack:"addr"`
-	// Told is what the node said of its address last, which may leave the host out.
+	// Told is the address that the node last advertised, which may have a wildcard host.
 	Told string `msgpack:"told,omitempty"`
 }
 
 type Witness struct {
-	ID          string `msgpack:"id"` // new with every new state directory
+	ID          string `msgpack:"id"` // changes when the witness gets a new state directory
 	Name        string `msgpack:"name"`
 	Addr        string `msgpack:"addr"`
 	Fingerprint []byte `msgpack:"fingerprint"`
 }
 
-// joinToken is a join token that was given out.
+// joinToken is the stored record of an issued join token.
 type joinToken struct {
 	Expires time.Time `msgpack:"expires"`
 	UsedBy  string    `msgpack:"used_by"`
 }
 
-// Own holds what is the node's own.
+// NodeRecord is this node's stored record about itself.
 type Own struct {
 	Name        string `msgpack:"name"`
-	Boot        uint64 `msgpack:"boot"` // counts starts of the agent
+	Boot        uint64 `msgpack:"boot"` // counts agent starts
 	Maintenance bool   `msgpack:"maintenance"`
-	Down        bool   `msgpack:"down"`    // shut down on purpose; until the next start
-	Version     uint64 `msgpack:"version"` // rises with every change of the two
-	// HostBoot is the start of the host with which its guests were last started.
+	Down        bool   `msgpack:"down"`    // shut down deliberately; cleared at the next start
+	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
+	// HostBoot is the boot ID of the host at which guests were last autostarted.
 	HostBoot string `msgpack:"host_boot,omitempty"`
 }
 

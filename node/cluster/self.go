@@ -12,8 +12,7 @@ import (
 	"vmctl/store"
 )
 
-// Self is what this node has on record of itself. It is durable before it is
-// seen.
+// Self holds this node's NodeRecord. Changes are durable before they become visible.
 type Self struct {
 	db *store.DB
 
@@ -21,15 +20,15 @@ type Self struct {
 	record Own
 }
 
-// NameIn is the name of the node whose database that is; empty: it is not known. The
-// database must not be open.
+// ReadNodeName returns the node name stored in the database at path, or "" if it cannot be read.
+// The database must not be open.
 func NameIn(path string) (name string) {
 	if _, err := os.Stat(path); err != nil {
 		return ""
 	}
 	db, err := store.Open(path, store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
-		return "" // who opens it to work with it says why
+		return "" // the regular open reports the error
 	}
 	defer db.Close()
 	_ = db.View(func(tx *store.Tx) error {
@@ -40,8 +39,8 @@ func NameIn(path string) (name string) {
 	return name
 }
 
-// CountStart counts this start of the agent durably: the lease protocol tells
-// incarnations apart by it. A node that was shut down is up again.
+// RecordAgentStart durably increments the boot counter, by which the lease protocol tells agent
+// incarnations apart. It also clears the Down flag.
 func CountStart(db *store.DB, name string) (*Self, error) {
 	s := &Self{db: db}
 	err := db.Update(func(tx *store.Tx) error {
@@ -75,8 +74,8 @@ func (s *Self) Current() Own {
 	return s.record
 }
 
-// rename gives a node another name while nothing depends on the old one: hosts that were
-// installed from one image start with one name, and could not become a pair.
+// renameNode allows a name change as long as the node has no guests and no cluster. Hosts installed
+// from the same image start with the same name and could otherwise not form a cluster.
 func rename(tx *store.Tx, old, name string) error {
 	leases, err := records.Leases.List(tx, "")
 	if err != nil {
@@ -97,12 +96,12 @@ func rename(tx *store.Tx, old, name string) error {
 	if err != nil {
 		return err
 	}
-	shared.Value.Nodes = [2]ha.NodeID{ha.NodeID(name)} // it has left a cluster
+	shared.Value.Nodes = [2]ha.NodeID{ha.NodeID(name)} // the record exists because the node has left a cluster
 	_, err = records.Shared.Put(tx, store.Only, shared.Value)
 	return err
 }
 
-// Change stores what the peer is to know of this node.
+// Update durably changes the state that this node advertises, and increments its version.
 func (s *Self) Change(change func(*Own)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,7 +111,7 @@ func (s *Self) Change(change func(*Own)) error {
 	return s.put(record)
 }
 
-// put stores the record. The lock must be held.
+// put stores the record. The caller must hold s.mu.
 func (s *Self) put(record Own) error {
 	err := s.db.Update(func(tx *store.Tx) error {
 		_, err := nodeTable.Put(tx, store.Only, record)
@@ -124,15 +123,16 @@ func (s *Self) put(record Own) error {
 	return err
 }
 
-// HostStarted says whether the host was started since its guests were last started with it.
-// Of an agent that is new here nobody knows: it does not start what its user has stopped.
+// HostRebooted reports whether the host has rebooted since guests were last autostarted. It returns
+// false if no boot is recorded, so that a newly installed agent does not start guests that the user
+// has stopped.
 func (s *Self) HostStarted(boot string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.record.HostBoot != "" && s.record.HostBoot != boot
 }
 
-// NoteHostStart stores that the guests were started with the host.
+// RecordHostBoot stores that guests have been autostarted for this host boot.
 func (s *Self) NoteHostStart(boot string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

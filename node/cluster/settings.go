@@ -5,8 +5,9 @@ import (
 	"vmctl/store"
 )
 
-// ForgetSettings removes those of the pair here, without telling anybody, and names them. It is for a node that
-// joins a cluster, under Hold: users of another cluster must not become this one's.
+// DropSettings deletes the cluster-wide settings locally, without notifying the peer, and returns
+// the keys that had a value. A joining node calls it under BlockMerges, so that the user accounts
+// of its former cluster do not enter the new one.
 func (x *Exchange) ForgetSettings() (had []string, err error) {
 	err = x.db.Update(func(tx *store.Tx) error {
 		var keys []string

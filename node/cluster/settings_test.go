@@ -12,7 +12,8 @@ import (
 	"vmctl/store"
 )
 
-// TestSettingsTravel: the last word stands on both nodes, a removal too, also against a clock that was ahead.
+// TestSettingsSync checks that the latest change, including a removal, wins on both nodes, even
+// over a timestamp from a clock that was ahead.
 func TestSettingsTravel(t *testing.T) {
 	node := func() (*Exchange, records.Settings[int]) {
 		log := slog.New(slog.DiscardHandler)
@@ -40,7 +41,7 @@ func TestSettingsTravel(t *testing.T) {
 			said, err := way[0].collect()
 			must(err)
 			must(way[1].Learn(said))
-			must(way[1].Learn(Knowledge{})) // as the released version says it
+			must(way[1].Learn(Knowledge{})) // the previous release sends no settings
 		}
 		for _, s := range []records.Settings[int]{onA, onB} {
 			if all, err := s.All(); err != nil || fmt.Sprint(all) != want {

@@ -16,46 +16,47 @@ import (
 )
 
 const (
-	// keeperAgain is the wait before the next try to reach or start the keeper.
+	// feederRetryInterval is the delay before the next attempt to reach or start the feeder.
 	keeperAgain = 500 * time.Millisecond
-	// keeperLook is how often it is asked how it is.
+	// feederPollInterval is how often the feeder's state is polled.
 	keeperLook = time.Second
-	// ShortestLease is what a device with a timeout of 1 s needs. With less no device is armed.
+	// MinWatchdogLease is the lease that a device with a 1 s timeout needs. With shorter leases no
+	// device is armed.
 	ShortestLease = 1500 * time.Millisecond
-	// keeperStarts is how long a keeper may take until it answers.
+	// feederStartTimeout is how long a new feeder may take to answer.
 	keeperStarts = 5 * time.Second
 )
 
-// Agent is the agent's end of the host's watchdog: a process of its own feeds the
-// device, here it is started, told which guards to look after, and asked how it is.
+// Watchdog is the agent's side of the host watchdog. A separate feeder process feeds the device.
+// Watchdog starts the feeder, registers guards with it and polls its state.
 type Agent struct {
 	config  Config
 	session guard.Session
 
 	mu     sync.Mutex
-	guards map[string]string // configuration files by the ids of their launches
-	needs  time.Duration     // the shortest lease that the keeper has found; 0: none yet
+	guards map[string]string // launch ID to guard configuration file
+	needs  time.Duration     // minimum lease reported by the feeder; 0 if none yet
 	kick   chan struct{}     // capacity 1
 }
 
-// Config says which device is fed, and how.
+// WatchdogConfig selects the watchdog device and configures its feeder.
 type Config struct {
-	Device  string // empty: none
-	Socket  string // of its keeper
+	Device  string // empty disables the watchdog
+	Socket  string // the feeder's control socket
 	LogPath string
-	Program string // vmctl
+	Program string // path of the vmctl binary
 	Alarm   func(on bool, text string)
-	Lease   func() time.Duration // how long one lasts
+	Lease   func() time.Duration // returns the current lease duration
 	Log     *slog.Logger
 }
 
-// New looks after no guard before Cover.
+// NewWatchdog returns a Watchdog with no guards registered.
 func New(config Config) *Agent {
 	return &Agent{config: config, guards: map[string]string{}, kick: make(chan struct{}, 1)}
 }
 
-// Cover has a guard looked after until the returned function is called. The keeper
-// goes on by itself until the guest is gone.
+// WatchGuard registers a guard until the returned function is called. A feeder that already
+// monitors the guard continues to do so until the guest has exited.
 func (a *Agent) Cover(l guard.Launch) (uncover func()) {
 	a.mu.Lock()
 	a.guards[l.ID] = l.ConfigPath
@@ -71,8 +72,9 @@ func (a *Agent) Cover(l guard.Launch) (uncover func()) {
 	}
 }
 
-// Device is the watchdog that may reset this host: the configured one, or that of a keeper
-// which an agent with another configuration has left with its guests. Empty: there is none.
+// Device returns the watchdog device that may reset this host, or "" if there is none. This is the
+// configured device, or else the device of a feeder inherited from an agent with a different
+// configuration.
 func (a *Agent) Device(ctx context.Context) string {
 	if a.config.Device != "" {
 		return a.config.Device
@@ -80,7 +82,8 @@ func (a *Agent) Device(ctx context.Context) string {
 	return a.inherited(ctx).Device
 }
 
-// inherited returns the state of a keeper that an earlier agent has left with its guests, if any.
+// inherited returns the state of a feeder that a previous agent left running for its guests, or the
+// zero State.
 func (a *Agent) inherited(ctx context.Context) watchdog.State {
 	client, err := watchdog.Dial(ctx, a.config.Socket)
 	if err != nil {
@@ -96,7 +99,7 @@ func (a *Agent) inherited(ctx context.Context) watchdog.State {
 // ShortestLease returns the lease that the device needs to reset the host in time,
 // or 0 without a device. It may rise when the device is armed for the first time.
 func (a *Agent) ShortestLease() time.Duration {
-	if a.config.Device == "" { // an inherited keeper is told of no shorter lease, and would reset a healthy host
+	if a.config.Device == "" { // an inherited feeder would not learn of a shorter lease, and would reset a healthy host
 		return seconds(a.inherited(context.Background()).ShortestLeaseSeconds)
 	}
 	declared := watchdog.ShortestLease(watchdog.Look(a.config.Device).MinTimeout, ha.DefaultTiming().Stop)
@@ -115,7 +118,7 @@ func (a *Agent) covered() map[string]string {
 	return maps.Clone(a.guards)
 }
 
-// Run keeps a keeper there until ctx ends; it goes on without this agent.
+// Run keeps a feeder running until ctx is done. The feeder outlives this agent.
 func (a *Agent) Run(ctx context.Context) {
 	if a.config.Device == "" {
 		return
@@ -142,7 +145,7 @@ func (a *Agent) Run(ctx context.Context) {
 	}
 }
 
-// reach connects to the keeper, and starts it if there is none.
+// connect connects to the feeder, and starts one if none is running.
 func (a *Agent) reach(ctx context.Context) (*watchdog.Client, error) {
 	if client, err := watchdog.Dial(ctx, a.config.Socket); err == nil {
 		return client, nil
@@ -168,7 +171,7 @@ func (a *Agent) reach(ctx context.Context) (*watchdog.Client, error) {
 	}
 }
 
-// tend names guards to the keeper, each once, and asks it how it is.
+// superviseFeeder registers each guard with the feeder once, and polls the feeder's state.
 func (a *Agent) tend(ctx context.Context, client *watchdog.Client) error {
 	ticker := time.NewTicker(keeperLook)
 	defer ticker.Stop()
@@ -216,9 +219,9 @@ func LeaseAdvice(lease time.Duration) string {
 	return fmt.Sprintf("Run `vmctl ha timing %v`", lease)
 }
 
-// wrong says what its user should know of the watchdog, or nothing.
+// alarmText describes what is wrong with the watchdog, or returns "" if it works.
 func (a *Agent) wrong(s watchdog.State, refused string) string {
-	_, missing := os.Stat(a.config.Device) // to open it would arm it
+	_, missing := os.Stat(a.config.Device) // opening the device would arm it
 	switch {
 	case missing != nil && !s.Armed:
 		return fmt.Sprintf("there is no watchdog %s (%v). Load its driver (see `vmctl doctor`). Guests run without it", a.config.Device, missing)
@@ -231,7 +234,7 @@ func (a *Agent) wrong(s watchdog.State, refused string) string {
 	case a.config.Lease() < a.ShortestLease():
 		return fmt.Sprintf("the watchdog %s would reset this host too late for a safe failover: its shortest timeout needs leases of at least %v, and they last %v. %s",
 			a.config.Device, a.ShortestLease(), a.config.Lease(), LeaseAdvice(a.ShortestLease()))
-	case s.LateSeconds > 0: // the keeper is of an earlier vmctl
+	case s.LateSeconds > 0: // the feeder belongs to an earlier release
 		return fmt.Sprintf("the watchdog %s has a shortest timeout of %.0f s: it would reset this host %.2f s too late for a safe takeover, until the guests that started with the earlier vmctl have stopped and the agent was restarted",
 			a.config.Device, s.TimeoutSeconds, s.LateSeconds)
 	}

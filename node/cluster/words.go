@@ -7,8 +7,8 @@ import (
 	"vmctl/vm"
 )
 
-// Understands is an error if the node's version of vmctl does not know all words of a spec: it
-// would run another machine.
+// CheckSupports returns an error if the node's vmctl release does not know every field that spec
+// uses. That node would otherwise run a different machine.
 func (i Info) Understands(spec vm.Spec) error {
 	for _, word := range spec.Additions() {
 		if !slices.Contains(i.Words, word) {

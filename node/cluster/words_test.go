@@ -8,8 +8,8 @@ import (
 	"vmctl/vm/cloudinit"
 )
 
-// TestAnOlderPeersWords: a node of the last release neither gets a replica of a guest whose spec it
-// does not know whole, nor does what it has kept of that spec stand once it is upgraded.
+// TestOlderPeerSpecFields checks that a node of the previous release gets no replica of a guest
+// with unknown spec fields, and that its truncated copy of the spec does not win after an upgrade.
 func TestAnOlderPeersWords(t *testing.T) {
 	spec := vm.Spec{Name: "web", CloudInit: new(cloudinit.CloudInit)}
 	if err := (Info{}).Understands(spec); err == nil {

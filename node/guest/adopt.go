@@ -12,12 +12,12 @@ import (
 	"vmctl/vm/guard"
 )
 
-// answerBound is how long an agent that has just started waits for a guard: well
-// within the lease that its guest may still have.
+// guardTimeout is how long a newly started agent waits for a guard to answer. It is well below the
+// lease time that the guest may have left.
 const answerBound = time.Second
 
-// adopt takes over the guest's machine of an earlier agent; nil if there is
-// none, or if what there was has ended.
+// adopt attaches to the QEMU process that a previous agent left running. It returns a nil machine
+// if there is no process, or if the process has exited or had to be killed.
 func (g *Guest) adopt(ctx context.Context) (*state.Machine, error) {
 	client, err := g.attachGuard(ctx)
 	if errors.Is(err, guard.ErrNoGuard) {
@@ -56,11 +56,11 @@ func (g *Guest) adopt(ctx context.Context) (*state.Machine, error) {
 	return m, nil
 }
 
-// adoptHalfway takes over a machine that an earlier agent was resuming the guest in
-// when it ended. Before the replica was activated the disks are not yet those of
-// the loaded memory: it must never run, and is ended; the takeover begins anew.
-// After that it is the guest, and stands still only if that agent did not get to
-// let it go on: nobody else can have stopped it.
+// adoptInterruptedResume handles a QEMU process in which a previous agent was resuming the guest
+// when that agent exited. If the replica was not activated yet, the disks do not match the loaded
+// memory, so the process must never run: it is killed and the failover starts over. If the replica
+// was activated, the process is the guest. It can then be paused only because the previous agent
+// did not get to continue it.
 func (g *Guest) adoptHalfway(ctx context.Context, client *guard.Client, status guard.Status, was string) (*state.Machine, error) {
 	halfway, err := g.Standby.Halfway(ctx)
 	if err != nil {
@@ -81,11 +81,11 @@ func (g *Guest) adoptHalfway(ctx context.Context, client *guard.Client, status g
 		return nil, fmt.Errorf("finish the interrupted takeover of the guest: %w", err)
 	}
 	g.Standby.Resumed()
-	m.Open = []byte{} // they went with the agent that resumed it
+	m.Open = []byte{} // the list was lost with the previous agent
 	return m, nil
 }
 
-// goOn lets a guest run that is to, and does not.
+// restoreRunState continues a paused guest if savedState is "running".
 func goOn(ctx context.Context, m *state.Machine, was string) error {
 	now, err := m.Doing(ctx)
 	if running := string(vm.StateRunning); err != nil || now == running || was != running {
@@ -94,8 +94,8 @@ func goOn(ctx context.Context, m *state.Machine, was string) error {
 	return m.Continue(ctx)
 }
 
-// adoptRunning has the mirrors served before it speaks to QEMU, which may hang until
-// they are. A frozen guest is thawed by its lease.
+// adoptRunning serves the disk mirrors before it sends any QMP command, because QEMU may hang until
+// they are served. If the guest is frozen, adoptRunning first waits for a lease to thaw it.
 func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status guard.Status) (*state.Machine, error) {
 	if status.Frozen {
 		if err := g.thaw(ctx, client, status.Epoch); err != nil {
@@ -137,8 +137,8 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 	return m, nil
 }
 
-// foundGiving lets a guest go on that an earlier agent stopped to give it away, and still
-// is this node's. Then its guard would not continue it any more.
+// abortInterruptedSwitchover continues a guest that a previous agent paused for a switchover that
+// did not happen. The guard does not continue a guest that was paused for that purpose.
 func (g *Guest) foundGiving(ctx context.Context, m *state.Machine) error {
 	now := g.Now()
 	if now.Place.Giving == 0 {
@@ -152,7 +152,8 @@ func (g *Guest) foundGiving(ctx context.Context, m *state.Machine) error {
 	return g.setGiving(0)
 }
 
-// thaw waits for a lease of the epoch and gives it to the guard.
+// thaw waits for a lease for epoch and passes it to the guard. It returns errYielded if the epoch
+// or the owner changes first.
 func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) error {
 	for {
 		now, changed := g.Watch()
@@ -174,9 +175,9 @@ func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) er
 	}
 }
 
-// attachGuard connects to the guard that an earlier agent left. One that does not
-// answer will not freeze its guest at the end of the lease either, and nobody else
-// holds QEMU now: both are ended, and it is guard.ErrGone.
+// attachGuard connects to the guard that a previous agent left. An unresponsive guard would not
+// freeze its guest when the lease expires, and no other process supervises QEMU at this point. In
+// that case attachGuard kills both and returns guard.ErrGone.
 func (g *Guest) attachGuard(ctx context.Context) (*guard.Client, error) {
 	bound, cancel := context.WithTimeout(ctx, answerBound)
 	defer cancel()
@@ -193,7 +194,7 @@ func (g *Guest) attachGuard(ctx context.Context) (*guard.Client, error) {
 	return nil, guard.ErrGone
 }
 
-// endFound ends a process that an earlier agent left and that must not run on.
+// killUnadoptable kills a process that a previous agent left and that must not keep running.
 func (g *Guest) endFound(client *guard.Client, why error) error {
 	g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed a process of the guest that an earlier agent left: %v", why))
 	if err := client.KillNow(); err != nil {

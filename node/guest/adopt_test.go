@@ -10,8 +10,8 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// TestNoProtectorOutlivesItsMachine: what serves the mirrors of one QEMU would take
-// nothing from the next one.
+// TestNoProtectorOutlivesItsMachine checks that a protector ends with its QEMU process. A leftover
+// protector would not accept the mirrors of the next process.
 func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 	t.Parallel()
 	t.Run("yielded while it was adopted", func(t *testing.T) {
@@ -42,7 +42,7 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		if _, err := g.adoptHalfway(t.Context(), client, status, string(vm.StateRunning)); err == nil {
 			t.Fatal("it goes on")
 		}
-		again, err := guard.Attach(t.Context(), client.Launch().ConfigPath) // the test's own client is closed
+		again, err := guard.Attach(t.Context(), client.Launch().ConfigPath) // adoption closed the test's client
 		if err != nil {
 			t.Fatal(err)
 		}

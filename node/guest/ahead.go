@@ -17,9 +17,10 @@ import (
 	"vmctl/vm/postcopy"
 )
 
-// HandOverAhead gives a running guest to the peer, which runs it before its memory is
-// there. The peer has its disks; a guest whose memory is lost on the way boots from them.
-// enter hears when the guest stands still, when the peer is made its owner, and when it is.
+// SwitchOverPostCopy transfers a running guest to the peer, which runs it before its memory has
+// arrived. The peer already has the disks, so the guest boots from them if its memory is lost in
+// transit. onPhase is called when the guest is paused, when the ownership transfer begins, and when
+// the peer has become the owner.
 func (g *Guest) HandOverAhead(ctx context.Context, enter func(migrate.Phase)) error {
 	g.Op.Lock()
 	defer g.Op.Unlock()
@@ -50,8 +51,8 @@ func (g *Guest) HandOverAhead(ctx context.Context, enter func(migrate.Phase)) er
 	return g.awaitDown(ctx)
 }
 
-// awaitMemory waits until all of the guest's memory is here. Nobody may look at it
-// before. A guest that has lost some is ended.
+// awaitMemory waits for post-copy to finish and reports whether all guest memory has arrived.
+// Nothing may read the memory before then. If pages were lost, awaitMemory kills the guest.
 func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (all bool) {
 	if m.Memory == nil {
 		g.sayArrived(ctx)
@@ -63,7 +64,7 @@ func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (all bool) {
 		return false
 	}
 	if err := m.Memory.Err(); err != nil {
-		// A QEMU that has ended is heard here first.
+		// The transfer also fails when QEMU exits, and that error arrives before the exit is seen.
 		if !errors.Is(err, context.Canceled) && g.outlives(ctx, m) {
 			m.Lost = err
 			m.KillNow()
@@ -75,14 +76,15 @@ func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (all bool) {
 	}
 	came, _ := m.Memory.Progress()
 	g.host.Journal.Record(events.Info, "memory-arrived", g.Name(), fmt.Sprintf("all of the memory of %s is here now, %d MiB", g.Name(), came>>20))
-	g.sayArrived(ctx) // last: who moves the guest waits for that
+	g.sayArrived(ctx) // must be last: the migration waits for this
 	return true
 }
 
-// endsBound is how long the end of a QEMU may lag behind that of its connections.
+// exitGracePeriod is how long QEMU's exit may lag behind the closing of its connections.
 const endsBound = 2 * time.Second
 
-// outlives says whether QEMU goes on although nobody gives it memory any more.
+// survivesGracePeriod reports whether QEMU is still running exitGracePeriod after its memory
+// transfer failed.
 func (g *Guest) outlives(ctx context.Context, m *state.Machine) bool {
 	select {
 	case <-m.Done():
@@ -99,11 +101,12 @@ func (g *Guest) sayArrived(ctx context.Context) {
 	}
 }
 
-// feedOn goes on with the memory of a guest that was found. It comes before the first
-// word to QEMU, which may wait for a page. fed: nobody need, if hasMemory says so too.
+// resumePostCopy resumes the memory transfer of an adopted guest. It must be called before the
+// first QMP command, because QEMU may be blocked on a missing page. If complete is true there is
+// nothing left to transfer, which the caller must confirm with verifyMemoryComplete.
 func (g *Guest) feedOn(ctx context.Context, m *state.Machine) (fed bool, err error) {
 	m.Memory, err = g.Standby.Ahead().PullOn(ctx, m.Guard().PID())
-	if errors.Is(err, postcopy.ErrFed) { // perhaps the earlier agent has not stored that all of it is here
+	if errors.Is(err, postcopy.ErrFed) { // the previous agent may not have recorded completion
 		return true, nil
 	}
 	if err != nil && ctx.Err() == nil {
@@ -113,10 +116,11 @@ func (g *Guest) feedOn(ctx context.Context, m *state.Machine) (fed bool, err err
 	return false, err
 }
 
-// hasMemory ends a guest that was found, and that nobody gives the rest of its memory.
+// verifyMemoryComplete kills an adopted guest that still misses pages although its transfer cannot
+// be resumed, and returns an error in that case.
 func hasMemory(ctx context.Context, m *state.Machine) error {
 	all, err := m.HasMemory(ctx)
-	for until := time.Now().Add(endsBound); err == nil && !all && time.Now().Before(until) && ctx.Err() == nil; { // it may be placing the last
+	for until := time.Now().Add(endsBound); err == nil && !all && time.Now().Before(until) && ctx.Err() == nil; { // QEMU may be placing the last pages
 		task.Pause(ctx, endsBound/20)
 		all, err = m.HasMemory(ctx)
 	}
@@ -127,8 +131,9 @@ func hasMemory(ctx context.Context, m *state.Machine) error {
 	return err
 }
 
-// lostMemory says whether a guest ended because its memory did not come. It boots,
-// whatever its restart policy says: it has not failed.
+// handleLostMemory reports whether the guest was killed because post-copy failed, and if so
+// arranges for it to boot. The restart policy does not apply, because the guest itself has not
+// failed.
 func (g *Guest) lostMemory(m *state.Machine) bool {
 	now := g.Now()
 	if m.Lost == nil || !now.Mine() || !now.Wanted() {

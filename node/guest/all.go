@@ -21,26 +21,27 @@ import (
 	"vmctl/vm"
 )
 
-// All are all guests this node knows of, its own and the peer's.
+// Manager holds all guests that this node knows, whichever node owns them, and runs their
+// goroutines.
 type All struct {
 	host *Host
 
-	removed []*Guest // of which an earlier agent has left something; nobody knows them any more
+	removed []*Guest // removed guests whose files a previous agent left
 
 	mu    sync.Mutex
 	byID  map[string]*Guest
-	order []*Guest          // those of byID, sorted when they were listed last; nil: byID has changed
-	going map[string]*Guest // removed, with something left here
+	order []*Guest          // cached values of byID, sorted by List; nil if stale
+	going map[string]*Guest // removed guests whose cleanup has not finished
 	ctx   context.Context   // nil before Run
 	tasks sync.WaitGroup
 }
 
-// NewAll has none before Load.
+// NewManager returns an empty Manager. Call Load to populate it.
 func NewAll(host *Host) *All {
 	return &All{host: host, byID: map[string]*Guest{}, going: map[string]*Guest{}}
 }
 
-// Load makes a guest of every stored record. They live once Run is called.
+// Load creates a Guest for every stored record. Their goroutines start when Run is called.
 func (a *All) Load() error {
 	return a.host.DB.View(func(tx *store.Tx) error {
 		for row, err := range records.Guests.Prefix(tx, "") {
@@ -61,7 +62,7 @@ func (a *All) Load() error {
 	})
 }
 
-// loadRemoved has a removal go on that the end of an earlier agent cut off.
+// loadRemoved queues the cleanup of a removed guest that a previous agent did not finish.
 func (a *All) loadRemoved(id string, record records.Guest, place records.Place) {
 	g := New(a.host, id, record, records.Place{
 		Replica: place.Replica, Epoch: place.Epoch, Left: place.Left, Moved: place.Moved, UserFiles: place.UserFiles, Unused: place.Unused,
@@ -73,7 +74,7 @@ func (a *All) loadRemoved(id string, record records.Guest, place records.Place) 
 	a.removed = append(a.removed, g)
 }
 
-// Run lives every guest until ctx ends and waits for them.
+// Run runs every guest's reconcile loop until ctx is done, then waits for the loops to exit.
 func (a *All) Run(ctx context.Context) {
 	a.mu.Lock()
 	a.ctx = ctx
@@ -89,7 +90,7 @@ func (a *All) Run(ctx context.Context) {
 	a.tasks.Wait()
 }
 
-// begin has a guest live. It is called with a.mu held.
+// startLoop starts a guest's goroutine. The caller must hold a.mu.
 func (a *All) begin(g *Guest, drop func(*Guest)) {
 	ctx := a.ctx
 	a.tasks.Go(func() {
@@ -102,15 +103,15 @@ func (a *All) begin(g *Guest, drop func(*Guest)) {
 	})
 }
 
-// Ends says whether the agent is about to end.
+// IsStopping reports whether the agent is shutting down.
 func (a *All) Ends() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.ctx != nil && a.ctx.Err() != nil
 }
 
-// Settle waits until every guest knows what an earlier agent left running, for
-// bound at most: a frozen guest is adopted only with its next lease.
+// WaitForAdoption waits until every guest has checked for a process left by a previous agent. The
+// timeout is needed because a frozen guest is adopted only once it has a new lease.
 func (a *All) Settle(ctx context.Context, bound time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
@@ -123,7 +124,7 @@ func (a *All) Settle(ctx context.Context, bound time.Duration) {
 	}
 }
 
-// Add takes a guest in; it lives from now on.
+// Add registers a guest and, if Run has been called, starts its goroutine.
 func (a *All) Add(g *Guest) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -141,8 +142,8 @@ func (a *All) drop(g *Guest) {
 	a.going[g.ID] = g
 }
 
-// leaving is the guest with a UUID that is removed, while something of it is left here; nil:
-// there is none.
+// pendingRemoval returns the removed guest with the given UUID while its cleanup is unfinished, and
+// nil otherwise.
 func (a *All) leaving(id string) *Guest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -152,7 +153,7 @@ func (a *All) leaving(id string) *Guest {
 	return a.going[id]
 }
 
-// AwaitCleaned waits until nothing is left here of a removed guest.
+// AwaitCleaned waits until the cleanup of a removed guest has finished on this node.
 func (a *All) AwaitCleaned(ctx context.Context, id string) error {
 	g := a.leaving(id)
 	if g == nil {
@@ -166,27 +167,27 @@ func (a *All) AwaitCleaned(ctx context.Context, id string) error {
 	}
 }
 
-// Get is the guest with a UUID; nil: there is none.
+// Get returns the guest with the given UUID, or nil if there is none.
 func (a *All) Get(id string) *Guest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.byID[id]
 }
 
-// List gives all guests by name.
+// List returns all guests, sorted by name.
 func (a *All) List() []*Guest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.order == nil {
 		a.order = slices.Collect(maps.Values(a.byID))
 	}
-	// A guest can be renamed. Sorting a sorted list takes linear time.
+	// Sort on every call, because a guest can be renamed. Sorting a sorted list takes linear time.
 	slices.SortFunc(a.order, func(a, b *Guest) int { return strings.Compare(a.Name(), b.Name()) })
 	return slices.Clone(a.order)
 }
 
-// Named finds a guest by name or UUID. Two nodes that could not hear each other
-// may have given one name twice; then only the UUID will do.
+// Lookup finds a guest by name or UUID. During a partition each node may have created a guest with
+// the same name. Lookup then fails with a conflict, and only the UUID identifies the guest.
 func (a *All) Named(name string) (found *Guest, err error) {
 	if g := a.Get(name); g != nil {
 		return g, nil
@@ -207,7 +208,7 @@ func (a *All) Named(name string) (found *Guest, err error) {
 	return nil, api.Errorf(api.NotFound, "no guest is named %q", name).WithHint("`vmctl vm ls` lists them.")
 }
 
-// NameOf is for people: the UUID if the guest is not known.
+// NameOf returns a guest's name for display, or its UUID if the guest is unknown.
 func (a *All) NameOf(id ha.GuestID) string {
 	if g := a.Get(string(id)); g != nil {
 		return g.Name()
@@ -215,15 +216,15 @@ func (a *All) NameOf(id ha.GuestID) string {
 	return string(id)
 }
 
-// Learn takes over what the peer wrote of a guest.
+// MergeRecord applies a guest record received from the peer, and adds the guest if it is new.
 func (a *All) Learn(id string, record records.Guest) {
 	g := a.Get(id)
 	switch {
-	case !record.Removed && a.leaving(id) != nil: // it was restored: its files here are to go first
+	case !record.Removed && a.leaving(id) != nil: // recreated by a restore: delete the old files first
 		a.tasks.Go(func() { a.learnAgain(id) })
 	case g == nil && !record.Removed:
 		g = New(a.host, id, record, a.placeOf(id))
-		g.Standby.LookAtHost() // who has just made it hears of it with the answer
+		g.Standby.LookAtHost() // so the reply to the creator lists missing prerequisites
 		a.Add(g)
 		a.recall(g)
 	case g != nil:
@@ -231,13 +232,14 @@ func (a *All) Learn(id string, record records.Guest) {
 	}
 }
 
-// learnAgain takes in a guest that was removed and made again.
+// addAfterCleanup adds a guest that was removed and then recreated, once the old guest's cleanup
+// has finished.
 func (a *All) learnAgain(id string) {
 	a.mu.Lock()
 	ctx := a.ctx
 	a.mu.Unlock()
 	if ctx == nil || a.AwaitCleaned(ctx, id) != nil {
-		return // the next agent does
+		return // the next agent adds the guest
 	}
 	err := a.host.DB.View(func(tx *store.Tx) error {
 		row, err := records.Guests.Get(tx, id)
@@ -251,9 +253,9 @@ func (a *All) learnAgain(id string) {
 	}
 }
 
-// placeOf reads what is here of a guest that this node may have known before. One that has
-// lost its database finds beside the disks that it wrote to them: they are not replaced
-// by a replica as if they were nobody's.
+// loadLocalState reads the local state of a guest that this node may have known before. If the
+// database was lost, it falls back to the label next to the disks, which records whether this node
+// wrote to them. This keeps such disks from being overwritten by a replica.
 func (a *All) placeOf(id string) records.Place {
 	var row store.Row[records.Place]
 	err := a.host.DB.View(func(tx *store.Tx) (err error) {
@@ -276,8 +278,8 @@ func (a *All) placeOf(id string) records.Place {
 	return row.Value
 }
 
-// recall tells a guest that came after its lease record who owns it. It is
-// known to others already, so a newer record is not missed.
+// loadOwner sets the owner of a guest whose lease record arrived before its guest record. The guest
+// must already be registered, so that a newer lease record is not missed.
 func (a *All) recall(g *Guest) {
 	err := a.host.DB.View(func(tx *store.Tx) error {
 		row, err := records.Leases.Get(tx, g.ID)
@@ -291,7 +293,7 @@ func (a *All) recall(g *Guest) {
 	}
 }
 
-// UsedDisks lists the disk files of all guests here but one.
+// UsedDisks returns the disk files of all guests on this node except the one with UUID exceptID.
 func (a *All) UsedDisks(but string) (used []string) {
 	for _, g := range a.List() {
 		if g.ID == but {
@@ -307,8 +309,7 @@ func (a *All) UsedDisks(but string) (used []string) {
 	return used
 }
 
-// Standby is this node's side of a guest while another owns it; nil: the guest is not
-// known.
+// Secondary returns the secondary replication role of a guest, or nil if the guest is unknown.
 func (a *All) Standby(id string) *replication.StandbySide {
 	if g := a.Get(id); g != nil {
 		return g.Standby
@@ -316,24 +317,27 @@ func (a *All) Standby(id string) *replication.StandbySide {
 	return nil
 }
 
-// Handlers serve the connections of guests' owners, by purpose.
+// Handlers returns the handlers for replication connections from the peer, keyed by purpose.
 func (a *All) Handlers() map[string]transport.Handler { return a.host.Standby.Handlers() }
 
-// KeepShelf removes the memory of guests that have moved, once nobody asks for it.
+// ExpirePostCopyMemory deletes the memory of guests that have migrated away, once the peer no
+// longer requests it.
 func (a *All) KeepShelf(ctx context.Context) { a.host.Standby.KeepShelf(ctx) }
 
-// AwaitShelf waits until the other node has all of the memory that it takes from here.
+// WaitForPostCopy waits until the peer has pulled all guest memory that it needs from this node.
 func (a *All) AwaitShelf(ctx context.Context) { a.host.Standby.AwaitShelf(ctx) }
 
-// Found is a guest whose files are here already; see Add.
+// NewFromFiles returns an unregistered Guest for files that already exist on this node. Register it
+// with Add.
 func (a *All) Found(spec vm.Spec, place records.Place) *Guest {
 	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: 1, Version: 1}, place)
 }
 
-// New is a guest that nobody knows yet; see Add.
+// New returns a new, unregistered Guest. Register it with Add.
 func (a *All) New(spec vm.Spec) *Guest { return a.Again(spec, 1) }
 
-// Again is New for one that has the UUID of a removed guest: its first epoch follows those.
+// NewAtEpoch is like New, for a guest that reuses the UUID of a removed guest. epoch must be higher
+// than all epochs of the removed guest.
 func (a *All) Again(spec vm.Spec, epoch uint64) *Guest {
 	return New(a.host, spec.UUID, records.Guest{Spec: spec, Created: time.Now(), Epoch: epoch, Version: 1}, records.Place{})
 }

@@ -15,11 +15,12 @@ import (
 	"vmctl/vm"
 )
 
-// attend looks after a running guest until QEMU has ended or ctx does; then the
-// guest runs on (the agent stops) or has been killed (this node yielded).
+// supervise runs the background tasks of a running guest until QEMU exits or ctx is done. If ctx
+// ended because this node lost ownership, the guest is killed. If the agent is stopping, the guest
+// keeps running.
 func (g *Guest) attend(ctx context.Context, m *state.Machine) {
 	began := time.Now()
-	g.left = time.Time{} // it has what there was
+	g.left = time.Time{} // any retained memory file and taps have been consumed
 	m.Clock = g.clockOf(m)
 	m.Connections.Store(g.connectionsOf(m, m.Open != nil))
 	g.Change(func(s *state.State) { s.Machine, s.Plan, s.Failure, s.Starting = m, nil, "", false })
@@ -68,8 +69,8 @@ func (g *Guest) attend(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// settleTaking tells the lease core that an adopted guest is taken over: the
-// agent that took it may have died before it was stored.
+// confirmAdoptedFailover reports a pending failover of an adopted guest to the lease core as
+// complete. The agent that performed the failover may have died before that was stored.
 func (g *Guest) settleTaking(ctx context.Context, m *state.Machine) {
 	pending := func(s *state.State) bool { return s.Taking != nil && s.Taking.Epoch == m.Epoch }
 	if !m.Adopted || g.Await(ctx, pending) != nil {
@@ -79,8 +80,7 @@ func (g *Guest) settleTaking(ctx context.Context, m *state.Machine) {
 	g.host.Core.Tell(ha.TakenOver{Guest: ha.GuestID(g.ID), Epoch: m.Epoch})
 }
 
-// afterEnd decides what follows when QEMU has ended, having run so long. The
-// planner hears of every end.
+// handleExit decides what happens after QEMU has exited. Every exit is reported to the planner.
 func (g *Guest) afterEnd(ctx context.Context, m *state.Machine, end vm.Exit, ran time.Duration) {
 	var told scheduler.Event = scheduler.Ended{ID: ha.GuestID(g.ID)}
 	defer func() { g.host.Planner.Tell(told) }()
@@ -89,7 +89,7 @@ func (g *Guest) afterEnd(ctx context.Context, m *state.Machine, end vm.Exit, ran
 	switch {
 	case !now.Mine():
 		severity := events.Warning
-		if now.Place.Left != nil { // by this node's will
+		if now.Place.Left != nil { // a planned switchover
 			severity = events.Info
 		}
 		record(severity, "guest-yielded", name, fmt.Sprintf("%s was stopped on this node, because %s owns it now", name, now.Owner))
@@ -142,7 +142,7 @@ func (g *Guest) afterEnd(ctx context.Context, m *state.Machine, end vm.Exit, ran
 	}
 }
 
-// isFailure says whether nobody wanted this end.
+// isFailure reports whether the exit was unintended.
 func isFailure(end vm.Exit) bool {
 	switch end.Reason {
 	case vm.ExitShutdown, vm.ExitStopped, vm.ExitRevoked:
@@ -151,11 +151,11 @@ func isFailure(end vm.Exit) bool {
 	return true
 }
 
-// settleBound is how long a stop waits for another voter to know of it.
+// stopConfirmTimeout is how long a stop waits for a second voter to acknowledge it.
 const settleBound = 2 * time.Second
 
-// SetRun stores whether the user wants the guest running, here and with the
-// lease core, which tells the other voters.
+// SetRun stores whether the guest should run, both in the guest record and in the lease core, which
+// propagates the setting to the other voters.
 func (g *Guest) SetRun(ctx context.Context, run bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -167,12 +167,12 @@ func (g *Guest) SetRun(ctx context.Context, run bool) error {
 	if err := g.Write(func(r *records.Guest) { r.Run = run }); err != nil || run {
 		return err
 	}
-	g.endStartAlarm() // it is not to start any more
+	g.endStartAlarm() // a stopped guest is not expected to start
 	if before.Record.Run == run {
 		return nil
 	}
-	// Until another voter knows, a takeover would revive a guest that its user
-	// has stopped. When nobody answers the user's word stands all the same.
+	// Until a second voter knows of the stop, a failover would restart the guest. The stop remains
+	// in effect even if no voter answers.
 	known, cancel := context.WithTimeout(ctx, settleBound)
 	defer cancel()
 	if g.Await(known, func(s *state.State) bool { return s.Settled != before.Settled }) != nil {

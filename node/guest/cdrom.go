@@ -8,8 +8,8 @@ import (
 	"vmctl/vm"
 )
 
-// LoadCDs gives the guest the CDs of a spec that it is about to have. A peer that may take it over
-// has them first. The caller holds Op.
+// LoadCDs inserts the CD images of a spec that is about to be stored. The images are copied to the
+// peer first, so that it has them in a failover. The caller must hold OpLock.
 func (g *Guest) LoadCDs(ctx context.Context, spec vm.Spec) error {
 	now := g.Now()
 	for i, d := range spec.CDROMs {
@@ -24,7 +24,7 @@ func (g *Guest) LoadCDs(ctx context.Context, spec vm.Spec) error {
 			return err
 		}
 		if now.Protector != nil {
-			if err := g.Protect.SendBoot(ctx, spec); err != nil && g.Now().Phase == state.Synced { // else they go with the next link
+			if err := g.Protect.SendBoot(ctx, spec); err != nil && g.Now().Phase == state.Synced { // otherwise they are sent when replication reconnects
 				return fmt.Errorf("copy the CD to the other node: %w", err)
 			}
 		}

@@ -15,11 +15,11 @@ import (
 	"vmctl/vm/qga"
 )
 
-// askBound bounds a question to QEMU.
+// queryTimeout limits a QMP query.
 const askBound = time.Second
 
-// clockOf makes the keeper of a running guest's clock; nil if the guest has no
-// port for an agent.
+// newClockSyncer returns the clock syncer for a running guest, or nil if the guest has no guest
+// agent port.
 func (g *Guest) clockOf(m *state.Machine) *clock.Keeper {
 	if on := g.Spec().GuestAgent; on != nil && !*on {
 		return nil
@@ -32,8 +32,8 @@ func (g *Guest) clockOf(m *state.Machine) *clock.Keeper {
 			if err != nil {
 				return nil, err
 			}
-			// Who froze its file systems for a snapshot may have died, or the guest goes on
-			// from that moment.
+			// The file systems may still be frozen: the agent that froze them for a snapshot may
+			// have died, or the guest was resumed from that snapshot.
 			if frozen, err := client.Frozen(ctx); err == nil && frozen {
 				if _, err := client.Thaw(ctx); err != nil {
 					return nil, errors.Join(err, client.Close())
@@ -73,14 +73,14 @@ func (g *Guest) clockOf(m *state.Machine) *clock.Keeper {
 	if !m.Captured.IsZero() {
 		keeper.Lost(time.Since(m.Captured))
 	}
-	if m.Adopted { // nobody has kept count
+	if m.Adopted { // time lost under the previous agent is unknown
 		keeper.Lost(clock.Allowed)
 	}
 	return keeper
 }
 
-// keepClock keeps the guest's clock from falling behind by what it stands
-// still, for whatever reason, while QEMU goes on.
+// syncClock compensates the guest's clock for every pause of the running QEMU process, whatever the
+// cause.
 func (g *Guest) keepClock(ctx context.Context, m *state.Machine) {
 	if m.Clock == nil {
 		return

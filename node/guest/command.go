@@ -8,16 +8,16 @@ import (
 	"vmctl/node/state"
 )
 
-// StartBound is how long a start may take.
+// StartTimeout is how long a start may take.
 const StartBound = time.Minute
 
-// AwaitSettled waits until it is decided what follows an end of the guest.
+// WaitForExitHandling waits until the agent has decided what follows an exit of QEMU.
 func (g *Guest) AwaitSettled(ctx context.Context) error {
 	return g.Await(ctx, func(s *state.State) bool { return !s.Ending })
 }
 
-// Risen waits for a start that is under way, which a wish that comes then does not call
-// back, and returns what runs; nil: nothing, and nothing will.
+// WaitForStart waits for a start in progress to finish, because a stop request does not cancel such
+// a start. It returns the running machine, or nil if the guest is neither running nor starting.
 func (g *Guest) Risen(ctx context.Context) (m *state.Machine, err error) {
 	bound, cancel := context.WithTimeout(ctx, StartBound)
 	defer cancel()

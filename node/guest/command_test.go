@@ -11,8 +11,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestStopOfWhatIsBeingStarted: who stops a guest that is being started, by a takeover
-// for example, gets what comes of it, and no start begins after that.
+// TestStopDuringStart checks that a stop during a start, such as a failover, waits for the start's
+// result, and that no new start begins afterwards.
 func TestStopOfWhatIsBeingStarted(t *testing.T) {
 	for name, comes := range map[string]*state.Machine{"it comes up": {}, "it fails": nil} {
 		t.Run(name, func(t *testing.T) {
@@ -24,7 +24,7 @@ func TestStopOfWhatIsBeingStarted(t *testing.T) {
 				if !g.begin(plan) {
 					t.Fatal("an allowed start does not begin")
 				}
-				g.Change(func(s *state.State) { s.Record.Run = false }) // the user's word
+				g.Change(func(s *state.State) { s.Record.Run = false }) // the stop request
 				got, done := (*state.Machine)(nil), make(chan struct{})
 				go func() {
 					defer close(done)
@@ -34,7 +34,7 @@ func TestStopOfWhatIsBeingStarted(t *testing.T) {
 					}
 				}()
 				for _, step := range []func(*state.State){
-					func(s *state.State) { s.Known = true }, // nothing was left by an earlier agent
+					func(s *state.State) { s.Known = true }, // no leftover process was found
 					func(s *state.State) { s.Failure = "not yet" },
 				} {
 					g.Change(step)

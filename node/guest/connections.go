@@ -13,7 +13,7 @@ import (
 	"vmctl/vm/network"
 )
 
-// connectionsOf makes the watch of a running guest's TCP connections.
+// newConnectionWatch returns a tracker for the TCP connections of a running guest.
 func (g *Guest) connectionsOf(m *state.Machine, resumed bool) *network.Watch {
 	spec, name := g.Spec(), g.Name()
 	config := network.Config{Log: g.Log, VLANs: map[string]int{}}
@@ -33,13 +33,13 @@ func (g *Guest) connectionsOf(m *state.Machine, resumed bool) *network.Watch {
 	return network.New(config)
 }
 
-// watchConnections knows the connections of a guest that may be resumed elsewhere, and
-// ends those that broke when it was resumed here.
+// watchConnections tracks the TCP connections of a guest that may be resumed on the peer. It also
+// resets the connections that broke when the guest was resumed here.
 func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
 	resumable := func(s *state.State) bool { return s.Record.Spec.Protection.Resumes() }
 	for cards := m.Spec().NICs; g.Await(ctx, resumable) == nil && ctx.Err() == nil; {
 		stop := task.Start(ctx, m.Connections.Load().Run)
-		_ = g.Await(ctx, func(s *state.State) bool { // a protector comes when new cards are there
+		_ = g.Await(ctx, func(s *state.State) bool { // a new protector appears once the new NICs are plugged
 			return s.Protector != nil && !reflect.DeepEqual(cards, s.Record.Spec.NICs)
 		})
 		stop()
@@ -48,7 +48,7 @@ func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// awaitRunning waits until QEMU says that the guest runs.
+// awaitRunning polls QEMU until it reports that the guest is running.
 func awaitRunning(ctx context.Context, m *state.Machine) error {
 	for ctx.Err() == nil {
 		bound, cancel := context.WithTimeout(ctx, askBound)

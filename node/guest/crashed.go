@@ -12,21 +12,24 @@ import (
 	"vmctl/vm"
 )
 
-// crashBound is how long a guest that has crashed waits for the peer to be its owner.
+// crashSwitchoverTimeout is how long a crashed guest waits for the peer to become its owner.
 const crashBound = 5 * time.Second
 
-// backBound is how long its disks may take to be kept, and to be those of a snapshot.
+// rollbackTimeout is how long it may take to preserve a crashed guest's disks and restore those of
+// a snapshot.
 const backBound = time.Hour
 
-// againBound is how soon a guest crashes again whose earlier state is to blame.
+// crashLoopWindow is the time after a rollback within which another crash is blamed on the restored
+// state.
 const againBound = 10 * time.Minute
 
-// crashed is a guest that has.
+// crashHandler groups the methods that handle a guest crash.
 type crashed struct{ *Guest }
 
-// goBack has a guest that has crashed go on from an earlier state, if its user wants that:
-// from says from which, empty: it boots. After an error it boots, too, such as one that crashes
-// again soon. silent is since when it has shown no sign of life, zero if it has to its end.
+// rollBack resumes a crashed guest from an earlier state if its restart policy asks for that. from
+// is "checkpoint" or "snapshot", or empty if the guest should boot. The guest also boots if
+// rollBack fails, for example after a second crash within crashLoopWindow. lastAlive is the last
+// sign of life of a hung guest, and zero if the guest did not hang.
 func (g crashed) goBack(ctx context.Context, silent time.Time) (from string, err error) {
 	record := g.Now().Record
 	switch record.Spec.Restart.OnCrash {
@@ -60,7 +63,7 @@ func (g crashed) goBack(ctx context.Context, silent time.Time) (from string, err
 	return from, nil
 }
 
-// resumeOnPeer makes the peer the owner, which has the guest as it was at its last checkpoint.
+// resumeOnPeer transfers ownership to the peer, which resumes the guest from its last checkpoint.
 func (g crashed) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
 	if !spec.Protection.Resumes() {
 		return errors.New("it has none, for its protection is " + spec.Protection.Level)
@@ -70,7 +73,7 @@ func (g crashed) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashBound)
 	defer cancel()
-	if err := g.host.Protect.Peer.Compare(ctx); err != nil { // it has to know that this is done once
+	if err := g.host.Protect.Peer.Compare(ctx); err != nil { // the peer must know of this rollback, or it would repeat it
 		return err
 	}
 	return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Handover{ID: id, Guest: guest} })

@@ -1,21 +1,19 @@
-// Package guest is one guest's life on this host: its goroutine plays the role that
-// the lease core gives this node, owner or peer, and has the guest be as its user
-// wants it.
+// Package guest runs the reconcile loop of each guest on this host. The loop plays the role that
+// the lease core assigns to this node, owner or peer, and drives the guest to the state that its
+// user asked for.
 //
-// Whether the guest may run here is the lease core's decision, and when it is started
-// the planner's.
+// The lease core decides whether a guest may run here. The planner decides when it is started.
 //
 // Invariants:
-//   - one goroutine a guest starts, adopts and ends its machine;
-//   - a guest is started from its disks only under a lease, and only once writes that
-//     its peer does not see are allowed;
-//   - a role is a function one stays in; what it began ends with it.
+//   - One goroutine per guest starts, adopts and terminates the guest's QEMU process.
+//   - A guest boots from its disks only under a lease, and only after the peer's replica has been
+//     marked outdated, so that unreplicated writes are safe.
+//   - Each role is a function that runs for as long as the node has that role. Everything the
+//     function starts ends when it returns.
 //
-// # Planner (files planner*.go)
+// # Start order
 //
-// This part has guests started in order: it tells the decisions of ha/recovery
-// what happens, and carries out what they say.
-//
-// It decides nothing, and starts nothing itself: a guest's own goroutine does when its
-// lease allows it.
+// StartPlanner feeds events to the planner in ha/scheduler and executes the resulting actions. It
+// makes no decisions and starts no guest itself: the guest's own goroutine does that once its lease
+// allows it.
 package guest

@@ -9,8 +9,9 @@ import (
 	"vmctl/vm"
 )
 
-// facts tells the planner of starts what has changed of a guest. That one is gone is
-// told once, by clean: what followed would bring it back.
+// plannerObserver returns a state observer that reports changes of a guest to the planner. The
+// observer ignores a removed guest: clean reports the removal once, and any later update would add
+// the guest to the planner again.
 func facts(planner Planner, id string) func(*state.State) {
 	var told scheduler.Guest
 	return func(s *state.State) {
@@ -24,7 +25,7 @@ func facts(planner Planner, id string) func(*state.State) {
 	}
 }
 
-// factsOf is the guest as the planner sees it.
+// plannerView converts a guest's state to the planner's view of it.
 func factsOf(id string, s *state.State) scheduler.Guest {
 	spec, taking := s.Record.Spec, s.Taking != nil && s.Taking.Epoch == s.Epoch && s.Mine()
 	return scheduler.Guest{
@@ -36,7 +37,7 @@ func factsOf(id string, s *state.State) scheduler.Guest {
 	}
 }
 
-// policyOf gives the words of a spec to the planner.
+// policyOf converts a spec's recovery settings to the planner's policy.
 func policyOf(spec vm.Spec) scheduler.Policy {
 	r := spec.Recovery.Defaults()
 	return scheduler.Policy{

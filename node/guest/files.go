@@ -14,11 +14,12 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Removal lists what was deleted and left on this node. It is valid once Cleaned is closed.
+// Removal returns the files that the guest's removal deleted and left on this node. The result is
+// valid once Cleaned is closed.
 func (g *Guest) Removal() api.Removal { return g.removal }
 
-// deleteFiles deletes what this node has of a removed guest. It leaves the user's files, and
-// the current copy of a path= disk that is in another file.
+// deleteFiles deletes the local files of a removed guest. It leaves the user's files, and the
+// current copy of a path= disk if that copy is in another file.
 func (g *Guest) deleteFiles() error {
 	left, err := g.spareUserDisks()
 	g.removal = api.Removal{Left: left}
@@ -49,13 +50,14 @@ func (g *Guest) file(path, what string) api.RemovalFile {
 	return api.RemovalFile{Node: g.host.Name, Path: path, What: what}
 }
 
-// spareUserDisks takes the data of path= disks out of the removal's reach, and lists it.
+// preserveUserDisks protects the data of path= disks from deletion and returns the preserved files.
 func (g *Guest) spareUserDisks() (left []api.RemovalFile, err error) {
 	now := g.Now()
 	if !slices.ContainsFunc(now.Record.Spec.Disks, func(d vm.Disk) bool { return d.Path != "" }) {
 		return nil, nil
 	}
-	// Unused may name a file that is to stay, or the half-written successor of a user's file.
+	// Sweep and clear Unused first. It may list a file that must be preserved, or the half-written
+	// replacement of a user's file.
 	if err := g.SweepUnused(); err != nil {
 		return nil, err
 	}
@@ -97,14 +99,14 @@ func (g *Guest) spareUserDisks() (left []api.RemovalFile, err error) {
 	return left, nil
 }
 
-// ownFiles lists the disks and kept disks that a removal deletes.
+// managedFiles returns the disks and diverged disks that a removal deletes.
 func (g *Guest) ownFiles() (files []api.RemovalFile) {
 	for _, d := range g.Spec().Disks {
 		if path := g.Disk(d).Path; path != d.Path && !disk.Missing(path) {
 			files = append(files, g.file(path, "disk "+d.Name))
 		}
 	}
-	kept, _ := g.Standby.Kept() // whoever deletes them reports an error
+	kept, _ := g.Standby.Kept() // the deletion itself reports any error
 	for _, k := range kept {
 		files = append(files, g.file(k.Path, fmt.Sprintf("kept disks of epoch %d", k.Epoch)))
 	}

@@ -10,19 +10,19 @@ import (
 	"vmctl/vm"
 )
 
-// followEvents records what happens to a running guest, and ends one that
-// panicked, so that the restart policy decides.
+// watchEvents handles the QEMU events of a running guest. It stops a guest whose kernel has
+// panicked, so that the restart policy applies.
 func (g *Guest) followEvents(ctx context.Context, m *state.Machine) {
 	happens, cancel := m.Events()
 	defer cancel()
 	name, record := g.Name(), g.host.Journal.Record
 	full := fullDisk{Guest: g, machine: m}
 	defer func() {
-		if !g.host.Protect.Ends() { // the next agent looks
+		if !g.host.Protect.Ends() { // otherwise the next agent inherits the alarm
 			full.hears(ctx, vm.StateStopped)
 		}
 	}()
-	if now, err := m.RunState(ctx); err == nil { // of an adopted guest
+	if now, err := m.RunState(ctx); err == nil { // an adopted guest may already be paused or panicked
 		full.hears(ctx, now)
 		if now == vm.StatePanicked {
 			(crashed{g}).panicked(ctx, m)
@@ -58,12 +58,12 @@ func (g *Guest) followEvents(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// panicked ends a guest whose kernel has given up.
+// handlePanic stops a guest after a kernel panic, unless its restart policy is never.
 func (g crashed) panicked(ctx context.Context, m *state.Machine) {
 	name := g.Name()
 	g.host.Journal.Record(events.Alarm, "guest-panicked", name, fmt.Sprintf("the kernel of %s crashed (panic); see `vmctl vm logs %s`", name, name))
 	if g.Spec().Restart.Policy == vm.RestartNever {
-		return // it stays for a look
+		return // leave the guest for inspection
 	}
 	if err := m.GiveUp(ctx, vm.ExitPanicked); err != nil {
 		g.Log.Warn("cannot stop a guest after a kernel panic", "error", err)

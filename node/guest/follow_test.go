@@ -12,8 +12,8 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// TestDiskErrorOutlivesTheAgent: the alarm about a guest that cannot write to its disk
-// does not end with the agent, to be raised by the next one again.
+// TestDiskErrorOutlivesTheAgent checks that the disk-error alarm stays raised when the agent stops,
+// instead of being cleared and then raised again by the next agent.
 func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 	t.Parallel()
 	for name, ends := range map[string]bool{"the agent ends": true, "the guest ends": false} {
@@ -37,8 +37,8 @@ func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 	}
 }
 
-// TestGoesOnWhenThereIsRoom: a guest whose host had no room for a write waits for nobody to
-// say so when there is some, unless it is to stand still or its disk is broken.
+// TestResumesWhenSpaceIsFreed checks that a guest paused by a full disk resumes automatically,
+// unless it should stay paused or its disk has failed.
 func TestGoesOnWhenThereIsRoom(t *testing.T) {
 	t.Parallel()
 	yes := true
@@ -72,7 +72,7 @@ func TestGoesOnWhenThereIsRoom(t *testing.T) {
 			if goes := len(monitor.Calls("cont")) > before; goes != c.goes {
 				t.Errorf("it goes on: %t", goes)
 			}
-			full.writeAgain(t.Context()) // at once, and it did not help
+			full.writeAgain(t.Context()) // an immediate retry must be suppressed
 			if n := len(monitor.Calls("cont")) - before; n > 1 {
 				t.Errorf("it was tried %d times in a moment", n)
 			}

@@ -11,9 +11,9 @@ import (
 	"vmctl/vm/guard"
 )
 
-// endLeft ends a process of the guest that an earlier agent left and that must not
-// run here; why is for people. It does not give up on a guard that does not answer:
-// behind it QEMU may run.
+// killLeftover kills a process of the guest that a previous agent left and that must not run here.
+// reason is shown in the event log. killLeftover retries until ctx is done, because QEMU may be
+// running behind an unresponsive guard.
 func (g *Guest) endLeft(ctx context.Context, why string) {
 	for told := false; ; told = true {
 		err := g.tryEndLeft(ctx, why)
@@ -27,13 +27,14 @@ func (g *Guest) endLeft(ctx context.Context, why string) {
 	}
 }
 
-// tryEndLeft returns nil once no process of the guest is here.
+// tryKillLeftover makes one attempt. It returns nil if no process of the guest remains on this
+// node.
 func (g *Guest) tryEndLeft(ctx context.Context, why string) error {
 	client, err := g.attachGuard(ctx)
 	switch {
 	case errors.Is(err, guard.ErrNoGuard):
 		return nil
-	case errors.Is(err, guard.ErrGone): // it ended while no agent was here
+	case errors.Is(err, guard.ErrGone): // QEMU exited while no agent was running
 		g.host.Runner.Sweep(g.Guest)
 		return nil
 	case err != nil:
@@ -51,7 +52,7 @@ func (g *Guest) tryEndLeft(ctx context.Context, why string) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if statusErr != nil || !status.Standby { // a standby of an earlier agent ran no guest
+	if statusErr != nil || !status.Standby { // a leftover standby process never ran the guest
 		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed a process of %s that still ran on this node: %s", g.Name(), why))
 	}
 	g.host.Runner.Sweep(g.Guest)

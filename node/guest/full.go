@@ -14,24 +14,25 @@ import (
 )
 
 const (
-	roomEvery = time.Second // looked for room
-	tryMost   = time.Minute // between two tries, if room alone does not help
-	// roomEnough is free again on a file system that was full, or a hundredth of it.
+	roomEvery = time.Second // between checks for free space
+	tryMost   = time.Minute // between retries, if free space does not help
+	// minFreeSpace is how much must be free on a previously full file system before the guest is
+	// continued. One percent of the file system also suffices.
 	roomEnough = 256 << 20
 )
 
-// fullDisk is about a guest that stands still because this host had no room for a write.
+// diskFullHandler continues a guest that QEMU paused because the host ran out of disk space.
 type fullDisk struct {
 	*Guest
 	machine *state.Machine
 
-	look  <-chan time.Time // for room; nil: the guest does not stand still for that
+	look  <-chan time.Time // next space check; nil unless paused for lack of space
 	tried time.Time
-	wait  time.Duration // from then to the next try; it doubles, for a quota is not seen
+	wait  time.Duration // delay after lastRetry; doubles, since quotas are invisible
 }
 
-// hears raises an alarm while the guest stands still because QEMU could not write to its
-// disk, and ends it.
+// onRunState raises the disk-error alarm while the guest is paused by an I/O error, and clears it
+// otherwise.
 func (f *fullDisk) hears(ctx context.Context, now vm.RunState) {
 	f.look = nil
 	name, way := f.Name(), ""
@@ -53,7 +54,8 @@ func (f *fullDisk) hears(ctx context.Context, now vm.RunState) {
 	f.host.Alarms.Set("disk-error", name, now == vm.StateIOError, fmt.Sprintf("%s is paused, because this host could not write to its disk. %s", name, way))
 }
 
-// writeAgain has the guest go on when there is room, unless somebody wants it to stand still.
+// retryWrite continues the guest once there is free space, unless the user has paused it or it is
+// being migrated.
 func (f *fullDisk) writeAgain(ctx context.Context) {
 	f.look = time.After(roomEvery)
 	record := f.Now().Record
@@ -68,7 +70,8 @@ func (f *fullDisk) writeAgain(ctx context.Context) {
 	}
 }
 
-// NoRoom is where a guest, which runs as m, cannot write for want of room; empty: nowhere.
+// FullDiskDirs returns the directories of the guest's disks, joined for display, if the guest is
+// blocked by a lack of free space. Otherwise it returns "".
 func NoRoom(ctx context.Context, g *Guest, m *state.Machine) string {
 	dirs := diskDirs(g)
 	if lacks, err := vm.LacksRoom(ctx, m.Machine); err != nil || !lacks || roomIn(dirs) {
@@ -77,7 +80,7 @@ func NoRoom(ctx context.Context, g *Guest, m *state.Machine) string {
 	return strings.Join(dirs, " and ")
 }
 
-// diskDirs are the directories that have the guest's disks.
+// diskDirs returns the directories that contain the guest's disks.
 func diskDirs(g *Guest) (dirs []string) {
 	for _, d := range g.Spec().Disks {
 		if dir := filepath.Dir(g.Disk(d).Path); !slices.Contains(dirs, dir) {

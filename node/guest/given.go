@@ -8,9 +8,9 @@ import (
 	"vmctl/vm/guard"
 )
 
-// EndGiven ends what runs here of a guest that this node has given away, before the peer
-// hears of it from this agent. The one before may not have known whether the gift was
-// stored, and have let the guest go on.
+// KillTransferred kills any local process of a guest whose ownership this node has transferred. It
+// must run before this agent tells the peer about the transfer. The previous agent may have
+// continued the guest without knowing whether the transfer had been stored.
 func (a *All) EndGiven(record ha.Record) {
 	g := a.Get(string(record.Guest))
 	if g == nil || !record.Handed {

@@ -21,7 +21,7 @@ import (
 	"vmctl/vm"
 )
 
-// Host is what all guests of a node share.
+// Host holds the dependencies that all guests of a node share.
 type Host struct {
 	Name    string
 	RAMDir  string
@@ -34,42 +34,45 @@ type Host struct {
 	Standby *replication.StandbyHost
 	Protect *replication.Host
 	State   state.Host
-	// Snapshots are those that are kept on this node.
+	// Snapshots is this node's local snapshot store.
 	Snapshots *snapshot.Local
-	// Elsewhere gives those in a place for backups.
+	// OpenBackupStore opens the snapshot store of a backup target.
 	Elsewhere func(ctx context.Context, place string) (*snapshot.Shelf, error)
-	// GoBack has a guest that is off go on from its last snapshot, in the background: from one
-	// that is older than before, unless that is zero.
+	// RollBack restores a stopped guest from its latest snapshot in the background. Unless before
+	// is zero, the snapshot must be older than before.
 	GoBack func(id string, before time.Time)
-	// Down says whether this node is being shut down: nothing is started.
+	// IsShuttingDown reports whether this node is being shut down, in which case no guest is
+	// started.
 	Down func() bool
-	// Refusal is why the peer takes no guests, as far as it is known here; nil: it does.
+	// CheckPeerAccepts returns an error if the peer, by its last known state, does not accept
+	// guests.
 	Refusal func() error
 }
 
-// Planner says when a guest is started.
+// Planner receives guest events and decides when guests are started.
 type Planner interface{ Tell(scheduler.Event) }
 
-// Guest is one guest as this node sees it. Its goroutine (live) owns the processes and
-// files; what others want is left in the state.
+// Guest is one guest as seen from this node. Its goroutine (reconcile) owns the guest's processes
+// and files. Other goroutines make requests by updating the state.
 type Guest struct {
 	*state.Guest
-	Standby *replication.StandbySide // this node's side while another owns the guest
-	Protect *replication.Side        // and while it does
-	Op      sync.Mutex               // held by one operator command at a time
+	Standby *replication.StandbySide // replication role while the peer owns the guest
+	Protect *replication.Side        // replication role while this node owns the guest
+	Op      sync.Mutex               // serializes operator commands
 
 	host     *Host
-	removal  api.Removal      // what clean did to the files
-	cleaned  chan struct{}    // closed when everything of a removed guest is gone
-	known    chan struct{}    // closed when it is known what an earlier agent left running
-	sayKnown func()           // closes known; live's
-	attempt  *scheduler.Start // the one under way, or that the machine came of; live's
-	labelled labelled         // what its label says; under Hold
-	left     time.Time        // when QEMU's memory was left for a snapshot; zero: it was not; live's
-	taps     vm.Spec          // of the NICs whose taps were left with it; live's
+	removal  api.Removal      // set by clean
+	cleaned  chan struct{}    // closed when the cleanup of a removed guest has finished
+	known    chan struct{}    // closed once leftover processes have been checked for
+	sayKnown func()           // closes probed; reconcile goroutine only
+	attempt  *scheduler.Start // the current or last start; reconcile goroutine only
+	labelled labelled         // inputs of the last label written; guarded by WithStoreLock
+	left     time.Time        // when sweep retained the memory file, or zero; reconcile goroutine only
+	taps     vm.Spec          // spec of the taps retained with it; reconcile goroutine only
 }
 
-// New is a guest of which this is on record. It lives once All has it.
+// New returns a Guest for the given stored state. Its goroutine starts when it is added to a
+// running Manager.
 func New(host *Host, id string, record records.Guest, place records.Place) *Guest {
 	s := state.New(host.State, id, record, place, facts(host.Planner, id))
 	return &Guest{
@@ -80,8 +83,8 @@ func New(host *Host, id string, record records.Guest, place records.Place) *Gues
 
 var errYielded = errors.New("another node is now the owner of the guest")
 
-// live is the guest's goroutine: it plays the role that the lease core gives
-// this node, until ctx ends or the guest is removed.
+// reconcile is the guest's goroutine. It plays the role that the lease core assigns to this node,
+// until ctx is done or the guest is removed.
 func (g *Guest) live(ctx context.Context, gone func(*Guest)) {
 	defer g.Standby.Close()
 	defer g.Standby.EndWaiting("the agent stops")
@@ -104,8 +107,8 @@ func (g *Guest) live(ctx context.Context, gone func(*Guest)) {
 	}
 }
 
-// role gives a context that ends when this node's ownership does not hold any
-// more, or begins.
+// roleContext returns a context that is canceled with errYielded when the guest is removed or when
+// this node's ownership no longer matches owner. The caller must call the returned function.
 func (g *Guest) role(ctx context.Context, owner bool) (context.Context, func()) {
 	role, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
@@ -119,7 +122,7 @@ func (g *Guest) role(ctx context.Context, owner bool) (context.Context, func()) 
 	return role, func() { cancel(nil); <-done }
 }
 
-// standBy is the role of a node that does not own the guest.
+// runAsPeer is the role of the node that does not own the guest.
 func (g *Guest) standBy(ctx context.Context) {
 	role, end := g.role(ctx, false)
 	defer end()
@@ -134,16 +137,16 @@ func (g *Guest) standBy(ctx context.Context) {
 	g.Standby.StandBy(role)
 }
 
-// Cleaned is closed when everything of a removed guest is gone.
+// Cleaned returns a channel that is closed when the cleanup of a removed guest has finished.
 func (g *Guest) Cleaned() <-chan struct{} { return g.cleaned }
 
-// Forget has the guest go: its owner has removed it.
+// MarkRemoved starts the local cleanup of a guest that its owner has removed.
 func (g *Guest) Forget() { g.Change(func(s *state.State) { s.Gone = true }) }
 
-// Leave forgets a guest of a cluster that this node has left. Its files stay.
+// Leave drops a guest of a cluster that this node has left. The guest's files are not deleted.
 func (g *Guest) Leave() { g.Change(func(s *state.State) { s.Gone, s.Left = true, true }) }
 
-// Request makes a request about the guest of the lease core.
+// Request sends a request about this guest to the lease core and waits for the reply.
 func (g *Guest) Request(ctx context.Context, make func(id uint64, guest ha.GuestID) ha.Event) error {
 	return g.host.Core.Request(ctx, func(id uint64) ha.Event { return make(id, ha.GuestID(g.ID)) })
 }

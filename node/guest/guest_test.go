@@ -28,7 +28,7 @@ import (
 
 func TestMain(m *testing.M) { runtest.Main(m) }
 
-// planned is what the planner was told.
+// fakePlanner records the events submitted to it.
 type planned struct {
 	mu     sync.Mutex
 	events []scheduler.Event
@@ -40,7 +40,7 @@ func (p *planned) Tell(event scheduler.Event) {
 	p.events = append(p.events, event)
 }
 
-// one is a guest of node a, or one that b owns, and what is told of it.
+// testGuest is a guest as seen from node a, with recorders for its alarms and planner events.
 type one struct {
 	*Guest
 	desk    *eventstest.Desk
@@ -51,7 +51,7 @@ func newOne(t *testing.T, owner ha.NodeID) *one {
 	t.Helper()
 	on := statetest.New(t, owner)
 	desk, told, log := on.Desk, &planned{}, slog.New(slog.DiscardHandler)
-	// The guests' agent ends before the store is closed.
+	// The lease core must stop before the store is closed.
 	core := leasetest.New(t, on.Host.DB, "a", ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
 	runner := &run.Runner{
 		Core: core, Journal: desk.Journal, Log: log, Platform: vm.NewPlatform("", nil, log),
@@ -72,8 +72,8 @@ func newOne(t *testing.T, owner ha.NodeID) *one {
 	return &one{g, desk, told}
 }
 
-// leftBehind is a guest that an earlier agent left, with a real guard and a
-// scripted monitor.
+// newLeftoverGuest returns a guest as a previous agent would leave it, with a real guard and a
+// scripted QMP monitor.
 func leftBehind(t *testing.T) (*one, *guard.Client, *qmptest.Server) {
 	t.Helper()
 	path := runtest.Dir(t)
@@ -96,7 +96,7 @@ func leftBehind(t *testing.T) (*one, *guard.Client, *qmptest.Server) {
 	return g, client, monitor
 }
 
-// adopted is the guest that was left behind, adopted until the test ends.
+// mustAdopt adopts the leftover guest and kills it when the test ends.
 func adopted(t *testing.T, g *one, client *guard.Client) *state.Machine {
 	t.Helper()
 	status, err := client.Status(t.Context())
@@ -111,9 +111,9 @@ func adopted(t *testing.T, g *one, client *guard.Client) *state.Machine {
 	return m
 }
 
-// TestListensBeforeItSpeaksQMP: a QEMU that drains its disks answers nothing until
-// the mirrors' socket is served again. The adopting agent serves it first, and
-// continues the guest only if it was stopped for a checkpoint.
+// TestServesMirrorsBeforeQMP checks that an adopting agent serves the mirror socket before it uses
+// QMP, because a QEMU that is draining its disks does not answer until then. The agent continues
+// the guest only if it was paused for a checkpoint.
 func TestListensBeforeItSpeaksQMP(t *testing.T) {
 	t.Parallel()
 	for name, ours := range map[string]bool{"stopped by an agent": true, "stopped by its user": false} {

@@ -14,15 +14,16 @@ import (
 	"vmctl/vm"
 )
 
-// handBound bounds how long a guest may take to be handed over.
+// switchoverTimeout limits a switchover.
 const handBound = time.Minute
 
-// HandOver gives a running guest to the peer, with its memory where it has
-// checkpoints, by a clean shutdown and a boot there where it has not.
+// SwitchOver transfers a running guest to the peer. A guest with checkpoints is migrated live. Any
+// other guest is shut down cleanly and booted on the peer.
 func (g *Guest) HandOver(ctx context.Context) error { return g.HandOverIn(ctx, func(migrate.Phase) {}) }
 
-// HandOverIn is HandOver, which says when the peer is made the owner, and when it is. The
-// protector's last checkpoint is then the one at which the guest stood still.
+// SwitchOverWithProgress is like SwitchOver. For a live switchover it calls onPhase when the
+// ownership transfer begins and when the peer has become the owner. At those points the protector's
+// last checkpoint is the one at which the guest was paused.
 func (g *Guest) HandOverIn(ctx context.Context, enter func(migrate.Phase)) error {
 	g.Op.Lock()
 	defer g.Op.Unlock()
@@ -35,7 +36,7 @@ func (g *Guest) HandOverIn(ctx context.Context, enter func(migrate.Phase)) error
 		return errors.New("it is not protected, so the peer has no copy of it")
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.Refusal() != nil: // as it is known here; whoever empties a node asks
+	case g.host.Refusal() != nil: // last known state; a drain queries the peer itself
 		return g.host.Refusal()
 	case now.Phase != state.Synced:
 		return errors.New("its replica is not complete")
@@ -54,9 +55,9 @@ func (g *Guest) HandOverIn(ctx context.Context, enter func(migrate.Phase)) error
 	return nil
 }
 
-// Give makes the peer the owner of a guest that stands still, or is off, since
-// then, and of which the peer has everything. given is called as soon as it is: what follows
-// is about the disks here, and may take its time.
+// TransferOwnership makes the peer the owner of a guest that has been paused or stopped since the
+// given checkpoint. The peer must already have all of the guest's data. onTransferred is called as
+// soon as the peer is the owner, before the potentially slow bookkeeping for the local disks.
 func (g *Guest) Give(ctx context.Context, since records.Moment, given func()) error {
 	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Handover{ID: id, Guest: guest} })
 	if err == nil {
@@ -66,9 +67,11 @@ func (g *Guest) Give(ctx context.Context, since records.Moment, given func()) er
 	return err
 }
 
-// GiveOff gives the peer a guest that is off, unless its user has started it meanwhile.
+// TransferStopped makes the peer the owner of a stopped guest. It fails if the guest has been
+// started in the meantime.
 func (g *Guest) GiveOff(ctx context.Context) error {
-	// Its user waits for no more below than is left then. Whether it works is seen there.
+	// Flush before taking OpLock, so that user commands wait only for what remains to be flushed
+	// below. Errors are detected there.
 	_ = g.Protect.Flush()
 	g.Op.Lock()
 	defer g.Op.Unlock()
@@ -76,8 +79,8 @@ func (g *Guest) GiveOff(ctx context.Context) error {
 	if now.Running() || now.Rising() || now.Wanted() {
 		return errors.New("it is being started")
 	}
-	// Nobody writes to its disks: that they can be left is noted first, for this host may
-	// fail as soon as they are the peer's.
+	// Nothing writes to the disks. Record that they are released before the transfer, because this
+	// host may fail as soon as the peer owns them.
 	g.Protect.Left(records.Moment{Epoch: now.Place.Epoch})
 	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Handover{ID: id, Guest: guest} })
 	if err != nil && g.IsMine() {
@@ -112,8 +115,8 @@ func (g *Guest) awaitDown(ctx context.Context) error {
 	return g.Await(ctx, func(s *state.State) bool { return !s.Running() })
 }
 
-// handOverStopped shuts the guest down first. The wish that it runs stands, so
-// the peer boots it; while the machine goes down it is not started again here.
+// switchOverCold shuts the guest down and then transfers it. The desired state remains "running",
+// so the peer boots the guest. A start delay prevents a restart on this node in the meantime.
 func (g *Guest) handOverStopped(ctx context.Context, m *state.Machine) error {
 	g.Change(func(s *state.State) { s.Handing, s.Hold = true, time.Now().Add(handBound) })
 	ended, err := m.Shutdown(ctx, handBound/2)
@@ -129,7 +132,7 @@ func (g *Guest) handOverStopped(ctx context.Context, m *state.Machine) error {
 	}
 	g.Change(func(s *state.State) {
 		s.Handing = false
-		if err != nil { // it comes back here
+		if err != nil { // let the guest restart here
 			s.Hold = time.Time{}
 		}
 	})

@@ -11,8 +11,9 @@ import (
 	"vmctl/vm"
 )
 
-// TestGiveOffFlushesFirst: nobody who wants something of the guest waits until its disks are
-// durable. One that nobody writes to is opened for as long as it takes.
+// TestTransferStoppedFlushesFirst checks that the disks are flushed before OpLock is taken, so that
+// other commands do not wait for the flush. The disk is a FIFO, so opening it blocks until the test
+// opens the other end.
 func TestGiveOffFlushesFirst(t *testing.T) {
 	t.Parallel()
 	disk := filepath.Join(t.TempDir(), "disk")
@@ -24,11 +25,11 @@ func TestGiveOffFlushesFirst(t *testing.T) {
 		s.Known, s.Record.Run = true, true
 		s.Record.Spec.Disks = []vm.Disk{{Name: "d0", Path: disk, Format: vm.FormatRaw}}
 	})
-	g.Op.Lock() // of a command that is under way
+	g.Op.Lock() // simulate a running command
 	given := make(chan error, 1)
 	go func() { given <- g.GiveOff(t.Context()) }()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-		writer, err := os.OpenFile(disk, os.O_WRONLY|syscall.O_NONBLOCK, 0) // if it is being opened to be read
+		writer, err := os.OpenFile(disk, os.O_WRONLY|syscall.O_NONBLOCK, 0) // succeeds once a reader is opening the FIFO
 		if err == nil {
 			writer.Close()
 			break
@@ -44,8 +45,8 @@ func TestGiveOffFlushesFirst(t *testing.T) {
 	}
 }
 
-// TestGiveOff: a guest that was started while others waited for their turn is not given
-// away as one that is off.
+// TestTransferStopped checks that a guest that was started while its transfer was queued is not
+// transferred as a stopped guest.
 func TestGiveOff(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -16,11 +16,11 @@ import (
 	"vmctl/vm/guard"
 )
 
-// alarmLimits stands while a guest takes more than it should, or may.
+// alarmLimits is raised while a guest's resource limits cannot be applied.
 const alarmLimits = "not-limited"
 
-// keepHardware has a running guest be as its spec says: with its limits, and with every device,
-// also if it ejects one, or lets go of one too late.
+// reconcileHardware keeps a running guest in line with its spec. It applies the resource limits,
+// and plugs a device back in if the guest ejects it or releases it after an unplug has timed out.
 func keepHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	happens, cancel := m.Events()
 	defer cancel()
@@ -37,7 +37,7 @@ func keepHardware(ctx context.Context, g *Guest, m *state.Machine) {
 		if ctx.Err() != nil || m.Dying(ctx, err) {
 			return
 		}
-		if g.Spec().Limits != spec.Limits || g.Spec().Memory != spec.Memory { // its user was quicker
+		if g.Spec().Limits != spec.Limits || g.Spec().Memory != spec.Memory { // the spec changed in the meantime
 			err = vm.Limit(ctx, m.Machine, spec, g.Spec())
 		}
 		g.host.Alarms.Set(alarmLimits, name, err != nil, fmt.Sprintf("%s runs without its limits: %s", name, events.OneLine(fmt.Sprint(err))))
@@ -58,13 +58,13 @@ func keepHardware(ctx context.Context, g *Guest, m *state.Machine) {
 	}
 }
 
-// replug gives the guest the devices that it lacks, and says whether it has all.
+// replug hot-plugs missing devices and reports whether the guest now has all of them.
 func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 	for {
 		if lacks, err := g.Pluggable(m).Lacks(ctx); len(lacks) == 0 || ctx.Err() != nil {
 			return err == nil
 		}
-		if g.Op.TryLock() { // who has it may wait for the guest's end, and so for this goroutine
+		if g.Op.TryLock() { // must not block: the holder may be waiting for the guest's exit, and thus for this goroutine
 			break
 		}
 		task.Pause(ctx, time.Second/5)
@@ -78,14 +78,15 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 	return err == nil
 }
 
-// Refit has the guest's machine, or its replica, follow a spec that is about to be stored.
+// ApplySpec adapts the guest's running machine, or its replica, to a spec that is about to be
+// stored.
 func Refit(ctx context.Context, g *Guest, old, spec vm.Spec) (err error) {
 	switch m := g.Now().Machine; {
 	case m != nil && records.OtherHardware(old, spec):
 		err = g.Protect.Plug(ctx, m, spec)
 	case m != nil && old.Limits != spec.Limits:
 		if err = vm.Limit(ctx, m.Machine, old, spec); err != nil {
-			_ = vm.Limit(ctx, m.Machine, spec, old) // it fails for the same reason, if at all
+			_ = vm.Limit(ctx, m.Machine, spec, old) // best effort: a failure would have the same cause
 		}
 	case len(old.Disks) != len(spec.Disks):
 		err = g.Detach(ctx, g.host.Core)

@@ -2,8 +2,8 @@ package guest
 
 import "context"
 
-// Hasten kills a guest that is being shut down, and says whether it did. It needs no Op: who waits for
-// the guest to shut down has that.
+// KillIfStopping kills a guest that is being shut down and reports whether it did. It does not take
+// OpLock, which is held by the command that waits for the shutdown.
 func Hasten(ctx context.Context, g *Guest) bool {
 	now := g.Now()
 	return now.Running() && !now.Wanted() && now.Machine.Kill(ctx) == nil

@@ -10,19 +10,19 @@ import (
 	"vmctl/node/state"
 )
 
-// Whose says where this node is, for the labels of guests' directories.
+// Membership names this node's cluster and peer, for the labels in guest directories.
 type Whose struct{ Cluster, Peer string }
 
-// labelled is what a label depends on.
+// labelInputs holds the values on which a label depends, to detect when it must be rewritten.
 type labelled struct {
 	whose          Whose
-	epoch, version uint64 // of the record
-	ran            uint64 // Place.Epoch
+	epoch, version uint64 // of the guest record
+	ran            uint64 // last epoch in which the guest ran here
 	replica        bool
 	moved          string
 }
 
-// Label writes beside the files of the guests here what they are, where that has changed.
+// WriteLabels updates the labels of all guests on this node.
 func (a *All) Label(whose Whose) {
 	for _, g := range a.List() {
 		if err := g.Label(whose); err != nil {
@@ -31,7 +31,8 @@ func (a *All) Label(whose Whose) {
 	}
 }
 
-// Label writes beside the guest's files what they are. A guest without files has no label.
+// WriteLabel writes the label that identifies the files in the guest's directory, if its content
+// has changed. A guest without a directory has no label.
 func (g *Guest) Label(whose Whose) error {
 	return g.Hold(func(s state.State) error {
 		now := labelled{whose, s.Record.Epoch, s.Record.Version, s.Place.Epoch, s.Place.Replica, fmt.Sprint(s.Place.Moved, s.Place.UserFiles)}

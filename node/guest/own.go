@@ -17,16 +17,16 @@ import (
 	"vmctl/vm"
 )
 
-// alarmStart stands while a guest is to run, and does not start.
+// alarmStart is raised while a guest should run but fails to start.
 const alarmStart = "guest-failed"
 
-// awaitWord waits, where a replica is open, until it is known what became of it:
-// that this node owns the guest is told a moment before the takeover itself.
+// waitForFailoverState waits until the outcome for an open replica is known. The lease core reports
+// ownership shortly before it reports the failover.
 func awaitWord(ctx context.Context, g *state.Guest) error {
 	return g.Await(ctx, func(s *state.State) bool { return s.Replica == nil || s.Taking != nil || s.Deadline != 0 })
 }
 
-// own is the owner's role: the guest is as the user wants it.
+// runAsOwner is the role of the node that owns the guest. It keeps the guest in the desired state.
 func (g *Guest) own(ctx context.Context) {
 	role, end := g.role(ctx, true)
 	defer end()
@@ -38,7 +38,7 @@ func (g *Guest) own(ctx context.Context) {
 	if err := g.RecordUserFiles(); err != nil {
 		g.Log.Error("cannot record the files that were given with path=; the disks will not return to them after a migration", "error", err)
 	}
-	defer g.endStartAlarm() // whether it starts is the next owner's business
+	defer g.endStartAlarm() // starting the guest is now up to the next owner
 	defer sweepLeft(g)
 	for role.Err() == nil {
 		m, err := g.bringUp(role)
@@ -54,24 +54,24 @@ func (g *Guest) own(ctx context.Context) {
 	}
 }
 
-// endStartAlarm ends the alarm that the guest does not start. An agent that ends
-// leaves it to the next.
+// clearStartAlarm clears alarmStart, unless the agent is stopping. The next agent then inherits the
+// alarm.
 func (g *Guest) endStartAlarm() {
 	if !g.host.Protect.Ends() {
 		g.host.Alarms.Set(alarmStart, g.Name(), false, "")
 	}
 }
 
-// bringUp waits until the guest shall and may run, and returns it running.
+// bringUp waits until the guest should and may run, then adopts, resumes or boots it.
 func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 	g.attempt = nil
-	if !g.Standby.IsWaiting() { // else it is known what is here
+	if !g.Standby.IsWaiting() { // a waiting standby means there is nothing to adopt
 		if m, err := g.adopt(ctx); m != nil || err != nil {
 			return m, err
 		}
 	}
 	g.Protect.EndedUnseen()
-	if err := (Restoring{g}).finishInterrupted(); err != nil { // the next start tries again
+	if err := (Restoring{g}).finishInterrupted(); err != nil { // the next start retries
 		g.Log.Error("cannot finish a restore that was interrupted", "error", err)
 	}
 	g.sayKnown()
@@ -93,7 +93,7 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 	}
 }
 
-// way is how the attempt has a guest that was taken over go on.
+// resumeMode returns how the current start attempt continues the guest after a failover.
 func (g *Guest) way() replication.Way {
 	switch {
 	case g.attempt == nil:
@@ -104,16 +104,17 @@ func (g *Guest) way() replication.Way {
 	return replication.Boot
 }
 
-// waitAllowed waits for a lease, the planner's word, which becomes the attempt,
-// and the end of a hold. A guest that was taken over and is not to run needs no
-// word: its disks are taken.
+// waitForStartPermission waits for a lease, the end of any start delay, and a start from the
+// planner, which becomes the current attempt. It returns the pending failover, if any. A
+// failed-over guest that should stay stopped needs no start from the planner, because only its
+// disks are activated.
 func (g *Guest) waitAllowed(ctx context.Context) (taking *ha.TakeOver, err error) {
 	for {
 		now, changed := g.Watch()
 		if taking = now.Taking; taking != nil && taking.Epoch != now.Epoch {
 			taking = nil
 		}
-		if now.Arm != 0 { // no QEMU here that could run beyond a deadline
+		if now.Arm != 0 { // no QEMU process here could outlive a deadline
 			g.Armed(now.Arm)
 			g.host.Core.Tell(ha.Armed{Guest: ha.GuestID(g.ID), Arm: now.Arm})
 		}
@@ -131,16 +132,16 @@ func (g *Guest) waitAllowed(ctx context.Context) (taking *ha.TakeOver, err error
 			return taking, nil
 		}
 		if wait <= 0 {
-			wait = time.Second // a lease that runs out wakes nobody
+			wait = time.Second // poll: lease expiry does not signal a change
 		}
 		timer := time.NewTimer(wait)
 		if now.Dormant() && g.left.IsZero() {
-			timer.Stop() // only a change of its state can start it
+			timer.Stop() // only a state change can start the guest
 		}
 		select {
 		case <-changed:
 		case <-timer.C:
-			if time.Since(g.left) > leftBound { // also if nothing was
+			if time.Since(g.left) > leftBound { // also true if nothing was retained
 				sweepLeft(g)
 			}
 		case <-ctx.Done():
@@ -156,8 +157,9 @@ func (g *Guest) leased() bool {
 	return now.Leased()
 }
 
-// begin makes an allowed start the attempt, unless it was withdrawn, or is not wanted
-// any more. Who wants the guest stopped from now on waits for it.
+// beginStart makes plan the current attempt and reports whether it did. It refuses if the plan was
+// withdrawn, the guest should no longer run, or an offline migration is in progress. From now on a
+// stop request waits for the start to finish.
 func (g *Guest) begin(plan *scheduler.Start) (begun bool) {
 	g.Change(func(s *state.State) {
 		if begun = s.Plan == plan && s.Wanted() && !s.Copying; begun {
@@ -167,9 +169,9 @@ func (g *Guest) begin(plan *scheduler.Start) (begun bool) {
 	return begun
 }
 
-// keepWish makes the lease core's word about a guest that was taken over the
-// record's: what the former owner's user asks for from now on, without knowing
-// of this epoch, must not reach the guest here.
+// storeDesiredState copies the lease core's desired state into the guest record after a failover,
+// which moves the record to the new epoch. Later requests on the former owner, made without
+// knowledge of this epoch, must not affect the guest here.
 func (g *Guest) keepWish(taking ha.TakeOver) error {
 	if g.Now().Record.Epoch >= taking.Epoch {
 		return nil
@@ -180,12 +182,12 @@ func (g *Guest) keepWish(taking ha.TakeOver) error {
 	return nil
 }
 
-// boot starts the guest from its disks. Writes that the peer does not see are
-// allowed only once its replica is durably outdated.
+// boot starts the guest from its disks, or from a pending snapshot restore. The peer's replica is
+// durably marked outdated first, because the guest's writes will not be replicated right away.
 func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	name := g.Name()
-	// One of the level none, too: while no other voter has heard of the level, the
-	// peer may take the guest over. Otherwise the answer comes at once.
+	// This also applies to protection level none: until another voter knows of that level, the peer
+	// could still take the guest over. Once a voter knows, Detach returns immediately.
 	if err := g.Detach(ctx, g.host.Core); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
@@ -208,8 +210,8 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	return m, nil
 }
 
-// failed notes why the guest does not run. The planner says when it is tried
-// again; what was no attempt of its is held back here.
+// handleStartError records why the guest is not running. The planner schedules the retry of its own
+// attempts. Any other failure is delayed here.
 func (g *Guest) failed(err error) {
 	attempt, name := g.attempt, g.Name()
 	switch {
@@ -217,13 +219,13 @@ func (g *Guest) failed(err error) {
 		g.host.Planner.Tell(scheduler.Ended{ID: ha.GuestID(g.ID)})
 		return
 	case attempt != nil && (errors.Is(err, vm.ErrLacks) || attempt.How == scheduler.Resume && errors.Is(err, syscall.ENOSPC)):
-		// What the host lacks says nothing against the guest or its checkpoint: it is
-		// waited for, and no attempt is counted.
+		// A missing host resource is not the fault of the guest or its checkpoint. Wait for the
+		// resource, and do not count the attempt.
 		g.host.Alarms.Set(alarmStart, name, true, err.Error())
 		g.Change(func(s *state.State) { s.Failure, s.Hold = err.Error(), time.Now().Add(time.Second) })
 		g.host.Planner.Tell(scheduler.Ended{ID: ha.GuestID(g.ID)})
 		return
-	case attempt != nil && attempt.How == scheduler.Resume: // it is booted next
+	case attempt != nil && attempt.How == scheduler.Resume: // the planner falls back to a boot
 		g.host.Planner.Tell(scheduler.Failed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
 		return
 	}

@@ -16,9 +16,9 @@ import (
 	"vmctl/vm"
 )
 
-// TestFullDiskDoesNotCostTheMemory: a resume that found the disk full is tried
-// again a second later, and is still a resume; any other failure is followed by a
-// boot at once, which costs the guest its memory.
+// TestFullDiskRetriesResume checks that a resume that fails on a full disk or a missing host
+// resource is retried as a resume a second later. Any other failure leads to an immediate boot,
+// which loses the guest's memory.
 func TestFullDiskDoesNotCostTheMemory(t *testing.T) {
 	full := fmt.Errorf("take web over: %w", &fs.PathError{Op: "write", Path: "checkpoint.new", Err: syscall.ENOSPC})
 	for _, c := range []struct {
@@ -29,7 +29,7 @@ func TestFullDiskDoesNotCostTheMemory(t *testing.T) {
 		alarms []string
 		told   []string
 	}{
-		{"full disk", full, scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}}, // as long as it lasts
+		{"full disk", full, scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}}, // the alarm lasts while the disk is full
 		{"no bridge yet", fmt.Errorf("resume web: %w", vm.ErrLacks), scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}},
 		{"bad state", errors.New("load the device state: QEMU says no"), scheduler.Restart, false, nil, nil},
 	} {
@@ -56,7 +56,7 @@ func TestFullDiskDoesNotCostTheMemory(t *testing.T) {
 		var second *scheduler.Start
 		for _, event := range g.planned.events {
 			if _, fact := event.(scheduler.Guest); fact {
-				continue // of this test's node, which has no lease
+				continue // describes the test node, which has no lease
 			}
 			second = nextStart(t, planner, now, event)
 		}
@@ -67,7 +67,7 @@ func TestFullDiskDoesNotCostTheMemory(t *testing.T) {
 	}
 }
 
-// nextStart is the start that follows from an event and a tick later.
+// nextStart feeds the planner an event and a later tick, and returns the resulting start, if any.
 func nextStart(t *testing.T, p *scheduler.Planner, now ha.Time, event scheduler.Event) (start *scheduler.Start) {
 	t.Helper()
 	for _, step := range []scheduler.Event{event, scheduler.Tick{}} {
@@ -81,12 +81,12 @@ func nextStart(t *testing.T, p *scheduler.Planner, now ha.Time, event scheduler.
 	return start
 }
 
-// A node hears that it owns a guest before it hears that it is to take it over:
-// what a takeover needs must not be ended in between.
+// TestOwnerWaitsForFailoverState checks that a new owner does not discard what a failover needs. A
+// node learns that it owns a guest before it learns of the failover.
 func TestOwnerAwaitsWord(t *testing.T) {
 	t.Parallel()
 	over, cancel := context.WithCancel(t.Context())
-	cancel() // whoever would wait fails
+	cancel() // any wait now fails
 	words := map[string]func(*one){
 		"a takeover": func(g *one) { g.TakeOver(ha.TakeOver{Epoch: 2, Deadline: 1}) },
 		"a lease":    func(g *one) { g.Renew(ha.Renew{Epoch: 2, Deadline: 1}) },

@@ -9,10 +9,10 @@ import (
 	"vmctl/vm"
 )
 
-// Whether a guest is paused is its user's word, and the record has it: a takeover may
-// be from a checkpoint that is older.
+// The guest record, not QEMU's run state, says whether the user has paused a guest, because a
+// failover may resume a checkpoint from before the pause.
 
-// startsRunning takes the word of a guest that is booted back.
+// clearPaused removes the pause request from the guest record.
 func (g *Guest) startsRunning() error {
 	if g.Now().Record.Paused == nil {
 		return nil
@@ -20,10 +20,11 @@ func (g *Guest) startsRunning() error {
 	return g.Write(func(r *records.Guest) { r.Paused = nil })
 }
 
-// foundRunning is for an adopted guest: an agent that ended between the word and its
-// carrying out has told nobody that it was done.
+// reconcileRunState repairs the run state of an adopted guest. It starts a guest that was left in
+// prelaunch. It also drops a pause request that the previous agent stored but never carried out,
+// and so never confirmed to the user.
 func (g *Guest) foundRunning(ctx context.Context, m *state.Machine) error {
-	if does, _ := m.Doing(ctx); does == "prelaunch" { // it was to get its gate or its userfaultfd first
+	if does, _ := m.Doing(ctx); does == "prelaunch" { // was waiting for its output gate or userfaultfd
 		if err := m.AbandonTracking(ctx); err != nil {
 			return err
 		}

@@ -8,7 +8,8 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// An agent that ended before it had QEMU pause the guest has not paused it.
+// TestPauseThatWasNotCarriedOut checks that adoption drops a pause request that the previous agent
+// stored but never sent to QEMU.
 func TestPauseThatWasNotCarriedOut(t *testing.T) {
 	t.Parallel()
 	for doing, stays := range map[string]bool{"running": false, "paused": true} {

@@ -16,11 +16,11 @@ import (
 	"vmctl/vm/guard"
 )
 
-// PlannerPlanner has the starts of guests planned: one goroutine steps the decisions and
-// carries them out. What happens to guests is told from everywhere, in order, and
-// telling never waits.
+// StartPlanner drives the scheduler that orders guest starts. One goroutine steps the scheduler and
+// executes its actions. Any goroutine may submit events. They are processed in order, and
+// submitting never blocks.
 type PlannerPlanner struct {
-	// Set before Run.
+	// These fields must be set before Run.
 	Guests   *All
 	Core     *lease.Decider
 	Members  *cluster.Members
@@ -35,22 +35,22 @@ type PlannerPlanner struct {
 	states map[ha.GuestID]scheduler.State
 	wake   chan struct{} // capacity 1
 
-	// Run's own.
+	// These fields belong to the Run goroutine.
 	peer    scheduler.Peer
-	learned uint64 // of the peer's words: those up to here are from before it was lost
+	learned uint64 // peer info up to this sequence number predates the peer's loss
 	health  scheduler.Health
 	running map[string]bool
 	homing  sync.WaitGroup
 }
 
-// peerSilent is how long the peer is not heard before it counts as down here: a
-// takeover comes later than that, a handover does not.
+// peerDownTimeout is how long the peer may be silent before the planner considers it down. A
+// failover takes longer than this, and a switchover takes less.
 const peerSilent = time.Second
 
-// recoverTick is how often the planner sees the time, the peer and the alarms.
+// plannerTickInterval is how often the planner samples the time, the peer and the alarms.
 const recoverTick = 100 * time.Millisecond
 
-// PlannerNew plans the starts of a node's guests.
+// NewStartPlanner returns the start planner of the named node.
 func PlannerNew(node string) *PlannerPlanner {
 	return &PlannerPlanner{
 		decides: scheduler.New(node, scheduler.DefaultTiming()),
@@ -68,7 +68,7 @@ func (p *PlannerPlanner) Tell(event scheduler.Event) {
 	}
 }
 
-// State says where a guest stands.
+// State returns the planner's state for a guest.
 func (p *PlannerPlanner) State(id string) scheduler.State {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -78,7 +78,7 @@ func (p *PlannerPlanner) State(id string) scheduler.State {
 	return scheduler.State{Phase: scheduler.PhaseIdle}
 }
 
-// Run steps the planner until ctx ends.
+// Run steps the planner until ctx is done.
 func (p *PlannerPlanner) Run(ctx context.Context) {
 	defer p.homing.Wait()
 	ticker := time.NewTicker(recoverTick)
@@ -105,14 +105,14 @@ func (p *PlannerPlanner) Run(ctx context.Context) {
 func (p *PlannerPlanner) step(ctx context.Context, event scheduler.Event) {
 	if g, ok := event.(scheduler.Guest); ok && p.running[string(g.ID)] != g.Running {
 		p.running[string(g.ID)] = g.Running
-		p.Exchange.Soon() // guests of the peer may wait for it
+		p.Exchange.Soon() // guests on the peer may depend on this guest
 	}
 	for _, action := range p.decides.Step(ha.Time(guard.Now()), event) {
 		p.execute(ctx, action)
 	}
 }
 
-// publish leaves the guests' states for people.
+// publish makes the guests' planner states available to State.
 func (p *PlannerPlanner) publish() {
 	states := map[ha.GuestID]scheduler.State{}
 	for _, g := range p.Guests.List() {
@@ -168,7 +168,7 @@ func (p *PlannerPlanner) goHome(ctx context.Context, a scheduler.GoHome) {
 	p.Tell(done)
 }
 
-// observe tells what has changed around the guests: the peer, and alarms.
+// observe queues events for changes of the peer and of the alarms.
 func (p *PlannerPlanner) observe(ctx context.Context) {
 	var core ha.Status
 	if p.Core.Inspect(ctx, func(c *ha.Core) { core = c.StatusOf("") }) != nil {
@@ -200,14 +200,14 @@ func (p *PlannerPlanner) observe(ctx context.Context) {
 			g.Change(func(s *state.State) { s.Alarm = text })
 		}
 	}
-	// The peer's state first: a takeover that waits in the queue follows from it.
+	// The peer's state goes first, because a queued failover is a consequence of it.
 	p.mu.Lock()
 	p.queue = append(news, p.queue...)
 	p.mu.Unlock()
 }
 
-// runningThere lists the guests that run on the peer. An older agent does not
-// say which; then those that are to run there do.
+// runningOnPeer returns the guests that run on the peer. An older agent does not report them, so
+// the guests that should run there are assumed to be running.
 func (p *PlannerPlanner) runningThere(said cluster.Info) (list []ha.GuestID) {
 	for _, id := range said.Running {
 		list = append(list, ha.GuestID(id))

@@ -15,8 +15,8 @@ import (
 	"vmctl/store"
 )
 
-// FinishRemoval goes on with the removal of a guest of this node that an earlier agent
-// had the lease core forget, and ended before the guest's own record said so.
+// FinishRemoval completes an interrupted removal of a guest that this node owns. A previous agent
+// removed the guest from the lease core but exited before it updated the guest record.
 func (a *All) FinishRemoval(record ha.Record) error {
 	g := a.Get(string(record.Guest))
 	if g == nil || !record.Gone || !g.IsMine() {
@@ -25,7 +25,7 @@ func (a *All) FinishRemoval(record ha.Record) error {
 	return g.Remove()
 }
 
-// Remove has the guest go for good, on both nodes. It does not run.
+// Remove deletes the guest permanently, on both nodes. The guest must not be running.
 func (g *Guest) Remove() error {
 	if err := g.Write(func(r *records.Guest) { r.Removed, r.Run = true, false }); err != nil {
 		return fmt.Errorf("remove %s: %w", g.Name(), err)
@@ -34,14 +34,14 @@ func (g *Guest) Remove() error {
 	return nil
 }
 
-// clean removes what is here of a guest that is gone.
+// clean deletes the local processes, files and records of a removed guest.
 func (g *Guest) clean(ctx context.Context, gone func(*Guest)) {
 	defer close(g.cleaned)
 	g.Standby.EndWaiting("the guest was removed")
 	g.Standby.Close()
 	g.endLeft(ctx, "the guest was removed")
 	if ctx.Err() != nil {
-		return // the next agent goes on
+		return // the next agent finishes the cleanup
 	}
 	gone(g)
 	g.host.Planner.Tell(scheduler.Gone{ID: ha.GuestID(g.ID)})
@@ -50,7 +50,8 @@ func (g *Guest) clean(ctx context.Context, gone func(*Guest)) {
 		g.tellLeft()
 		return
 	}
-	// First, and when nobody writes there: what stays of it must not look like a guest.
+	// Remove the label first, under the lock that label writers hold, so that leftover files do not
+	// look like a guest.
 	err := g.Hold(func(state.State) error { return records.RemoveLabel(g.Layout.State) })
 	err = errors.Join(err, g.deleteFiles())
 	if err != nil {
@@ -64,7 +65,8 @@ func (g *Guest) clean(ctx context.Context, gone func(*Guest)) {
 	}
 }
 
-// tellLeft says where the files of a guest are that is not known here any more.
+// reportOrphanedFiles labels and logs the files of a guest that this node dropped when it left the
+// cluster.
 func (g *Guest) tellLeft() {
 	err := g.Hold(func(s state.State) error {
 		label := g.labelOf(s, g.labelled.whose)

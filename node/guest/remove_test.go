@@ -9,8 +9,8 @@ import (
 	"vmctl/node/state"
 )
 
-// TestRemovedStaysAway: the planner of starts hears nothing of a guest after it has
-// heard that it is gone.
+// TestNoPlannerEventsAfterRemoval checks that a guest's removal is the last event that the planner
+// receives about it.
 func TestRemovedStaysAway(t *testing.T) {
 	t.Parallel()
 	g := newOne(t, "a")
@@ -22,8 +22,8 @@ func TestRemovedStaysAway(t *testing.T) {
 	}
 }
 
-// TestRemovedEnds: a guest of which the peer says that it was removed does not run on
-// here.
+// TestRemovalEndsOwnerRole checks that a guest does not keep running here after the peer reports
+// its removal.
 func TestRemovedEnds(t *testing.T) {
 	t.Parallel()
 	g := newOne(t, "a")

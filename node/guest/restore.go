@@ -19,16 +19,16 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Restoring has a guest go back to a snapshot of this node.
+// Restorer groups the methods that restore a guest from a snapshot.
 type Restoring struct{ *Guest }
 
-// goOn has the guest go on from the snapshot that is on record, if there is one.
-// The machine is nil if it is to be booted: there is no memory, or it is of no use.
+// startPending carries out the pending restore, if there is one. It returns a nil machine if the
+// guest must be booted, which includes snapshots whose memory is absent or unusable.
 func (g Restoring) goOn(ctx context.Context) (*state.Machine, error) {
 	now := g.Now()
 	restore := now.Restoring()
 	if restore == nil {
-		if now.Place.Restore != nil { // another node has run the guest since
+		if now.Place.Restore != nil { // obsolete: another node has run the guest since
 			return nil, g.WritePlace(func(p *records.Place) { p.Restore = nil })
 		}
 		return nil, nil
@@ -42,7 +42,7 @@ func (g Restoring) goOn(ctx context.Context) (*state.Machine, error) {
 	began := time.Now()
 	m, err := g.resume(ctx, *restore)
 	if ctx.Err() != nil || errors.Is(err, run.ErrUnleased) || errors.Is(err, vm.ErrLacks) || errors.Is(err, vm.ErrNoRoom) {
-		return nil, err // which says nothing against the snapshot
+		return nil, err // not the snapshot's fault, so keep the restore pending
 	}
 	name := g.Name()
 	if err != nil {
@@ -53,8 +53,8 @@ func (g Restoring) goOn(ctx context.Context) (*state.Machine, error) {
 	return m, nil
 }
 
-// take makes spec and disks of a snapshot the guest's, which does not run. It can be
-// done twice. A snapshot without memory is used up then.
+// applyDisks installs the snapshot's spec and disks in the stopped guest. It is idempotent. For a
+// snapshot without memory, this completes the restore.
 func (g Restoring) take(restore records.Restore) error {
 	epoch := g.Now().Epoch
 	if err := g.Ledger().Invalidate("the disks were restored from snapshot " + restore.Name); err != nil {
@@ -88,8 +88,9 @@ func (g Restoring) finishInterrupted() error {
 	return nil
 }
 
-// readMemory has a file be the memory of a snapshot, and says whether the guest ran. live is that file
-// if it was the guest's memory until now, and else nil.
+// readMemory writes the snapshot's memory to file and returns whether the guest was running, the
+// capture time and the device state. live maps file if the file still holds the guest's previous
+// memory, and is nil otherwise.
 func (g Restoring) readMemory(ctx context.Context, from records.Restore, file *memory.File, live *memory.Image) (ran bool, captured time.Time, devices []byte, err error) {
 	open := g.host.Snapshots.Shelf
 	if from.Place != "" {
@@ -107,7 +108,8 @@ func (g Restoring) readMemory(ctx context.Context, from records.Restore, file *m
 	return kept.RunState == string(vm.StateRunning), kept.Time, devices, err
 }
 
-// known says what the guest's memory was until now; nil: nobody knows.
+// memoryBaseline describes the guest's previous memory as a snapshot plus the pages changed since.
+// It returns nil if that is unknown.
 func (g Restoring) known(ctx context.Context, live *memory.Image) *snapshot.Known {
 	last := g.Protect.Instants.Last()
 	if live == nil || last == nil {
@@ -120,8 +122,8 @@ func (g Restoring) known(ctx context.Context, live *memory.Image) *snapshot.Know
 	return &snapshot.Known{ID: last.ID, Changed: snapshot.Pages(changed.Runs())}
 }
 
-// memory opens the file that is to be the guest's memory: the one that it had until it was ended for
-// the snapshot, most of which is the same as a rule, or a new one.
+// openMemoryFile opens the file that will back the guest's memory. It reuses the file that sweep
+// retained, because most pages are usually unchanged, and otherwise creates a new file.
 func (g Restoring) memory() (file *memory.File, was bool, err error) {
 	path, size := g.Layout.RAM(), int64(g.Spec().MemoryFile())
 	has := int64(0)
@@ -141,7 +143,7 @@ func (g Restoring) memory() (file *memory.File, was bool, err error) {
 	return file, false, err
 }
 
-// hasRoom says whether the guest's memory can take so many bytes more.
+// checkMemorySpace returns an error unless the RAM directory has size bytes free.
 func (g Restoring) hasRoom(size int64) error {
 	free, err := disk.Free(g.host.RAMDir)
 	if err == nil && free < size {
@@ -150,18 +152,19 @@ func (g Restoring) hasRoom(size int64) error {
 	return err
 }
 
-// leftBound is how long what is left of a guest that was ended for a snapshot waits for its start.
+// retainTimeout is how long the memory file and taps of a guest that was killed for a restore are
+// retained for its restart.
 const leftBound = 10 * time.Second
 
-// sweep removes what QEMU has left. Its memory and taps stay for a moment if the guest goes on from a
-// snapshot, which has much of them, and nobody protects it.
+// sweep cleans up after QEMU has exited. If an unprotected guest is about to be restored from a
+// snapshot with memory, its memory file and taps are retained briefly for reuse.
 func sweep(g *Guest) {
 	now := g.Now()
 	to, protected := now.Restoring(), now.Record.Spec.Protection.Level != vm.ProtectNone
 	if to != nil && to.Memory && !protected && sameTaps(to.Spec, now.Record.Spec) {
 		g.left, g.taps = time.Now(), to.Spec
 		g.host.Runner.Forget(g.Guest)
-		if err := remove(g.Layout.GuardConfig()); err != nil { // or it would be looked for a guard
+		if err := remove(g.Layout.GuardConfig()); err != nil { // otherwise adopt would look for a guard
 			g.Log.Warn("cannot remove what the guard of the ended guest was told", "error", err)
 		}
 		return
@@ -169,7 +172,7 @@ func sweep(g *Guest) {
 	g.host.Runner.Sweep(g.Guest)
 }
 
-// sweepLeft removes what was left for a snapshot, if nobody has come for it.
+// sweepRetained removes the memory file and taps that sweep retained, if no restore has used them.
 func sweepLeft(g *Guest) {
 	if !g.left.IsZero() {
 		g.left = time.Time{}
@@ -184,8 +187,9 @@ func remove(path string) error {
 	return nil
 }
 
-// From has the guest, which this node owns, go on from a snapshot whose disks are here.
-// What runs of it is ended. One that is off, and that the snapshot has no memory of, stays off.
+// From restores the guest, which this node must own, from a snapshot whose disks are already on
+// this node. A running guest is killed first. A stopped guest stays stopped if the snapshot has no
+// memory.
 func (g Restoring) From(ctx context.Context, restore records.Restore) error {
 	g.Change(func(s *state.State) { s.Handing, s.Hold = true, time.Now().Add(StartBound) })
 	defer g.Change(func(s *state.State) { s.Handing, s.Hold = false, time.Time{} })
@@ -193,8 +197,8 @@ func (g Restoring) From(ctx context.Context, restore records.Restore) error {
 	if err != nil {
 		return err
 	}
-	// A guest that stays off does not boot, which is when the replica is marked outdated
-	// otherwise. A migration or a failover would go on with the disks of before the restore.
+	// The replica is normally marked outdated at boot, but a guest that stays stopped does not
+	// boot. Without this step, a migration or failover would use the disks from before the restore.
 	if !g.IsWanted() {
 		if err := g.Detach(ctx, g.host.Core); err != nil {
 			return err
@@ -222,13 +226,13 @@ func (g Restoring) From(ctx context.Context, restore records.Restore) error {
 		}
 	}
 	if restore.Memory || g.IsWanted() {
-		return nil // its goroutine goes on
+		return nil // the guest's goroutine finishes the restore
 	}
 	return g.take(restore)
 }
 
-// resume loads the memory of a snapshot, whose disks the guest has, into a new QEMU.
-// Until it is about to go on, the next agent can begin anew.
+// resume loads the snapshot's memory into a new QEMU process. The snapshot's disks must already be
+// installed. Until just before the guest continues, the next agent can repeat the restore.
 func (g Restoring) resume(ctx context.Context, from records.Restore) (*state.Machine, error) {
 	now, ram := g.Now(), g.Layout.RAM()
 	if err := g.host.Runner.Platform.Lacks(g.Spec()); err != nil {
@@ -241,7 +245,7 @@ func (g Restoring) resume(ctx context.Context, from records.Restore) (*state.Mac
 	var live *memory.Image
 	if had {
 		if live, err = memory.Open(ram, int64(g.Spec().MemoryFile())); err == nil {
-			defer live.Close() // when the guest runs: to unmap takes 50 ms a GiB
+			defer live.Close() // after the guest has resumed: unmapping takes 50 ms per GiB
 		}
 	}
 	var captured time.Time

@@ -9,8 +9,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// Copies are the memory images that this host holds of the peer's guests. One goes when its owner
-// knows: its next checkpoint is refused.
+// ReplicaImages returns the sizes of the memory images that this host holds for the peer's guests.
+// An image is evicted only with its owner's knowledge, by refusing the next checkpoint.
 func (a *All) Copies() (list []host.Copy) {
 	for _, g := range a.List() {
 		list = append(list, host.Copy{Guest: g.ID, Bytes: copyHere(g.Now())})
@@ -18,7 +18,7 @@ func (a *All) Copies() (list []host.Copy) {
 	return list
 }
 
-// copyHere is how many bytes the image of the guest's memory takes on this host.
+// replicaImageSize returns the bytes that the guest's replica memory image occupies on this host.
 func copyHere(now state.State) int64 {
 	if !now.Mine() && now.Replica != nil {
 		return now.Image
@@ -26,13 +26,14 @@ func copyHere(now state.State) int64 {
 	return 0
 }
 
-// Room is what this host can spare for a copy of a guest's memory.
+// SpareMemory returns how many bytes this host can spare for a copy of the guest's memory.
 func Room(budget *host.Budget, g *state.Guest) int64 {
 	return budget.Room(g.ID, copyHere(g.Now()) > 0, time.Now())
 }
 
-// RoomForImage is room for one that is a file among the guests' memory. What the others
-// there have not touched yet is theirs: a guest that finds no room for a page dies.
+// SpareMemoryForImage is like SpareMemory, for an image that is stored in the RAM directory. Space
+// that other guests have not touched yet stays reserved for them, because a guest dies if one of
+// its pages cannot be allocated.
 func (a *All) RoomForImage(budget *host.Budget, g *state.Guest) int64 {
 	room := Room(budget, g)
 	if free, err := disk.Free(a.host.RAMDir); err == nil {
@@ -41,7 +42,7 @@ func (a *All) RoomForImage(budget *host.Budget, g *state.Guest) int64 {
 	return room
 }
 
-// promised is how much more the memory files of the guests here may take, but for one.
+// reservedMemory returns how much the memory files of all guests except exceptID may still grow.
 func (a *All) promised(but string) (more int64) {
 	for _, g := range a.List() {
 		if g.ID == but {
@@ -53,7 +54,7 @@ func (a *All) promised(but string) (more int64) {
 		if now.Running() {
 			var err error
 			if taken, err = memory.Allocated(g.Layout.RAM()); err != nil {
-				continue // it has just ended
+				continue // the guest has just exited
 			}
 		}
 		if now.Running() || replica {

@@ -16,8 +16,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// TestWhole goes by the replica at the owner, and by the lease core at its peer: there
-// the replica must be ready, not outdated, and the owner heard.
+// TestIsInSync checks that the owner decides by the replication phase and the peer by the lease
+// core. On the peer, the replica must be ready and not outdated, and the owner must be reachable.
 func TestWhole(t *testing.T) {
 	own := newOne(t, "a")
 	for _, phase := range []state.Phase{state.Unreplicated, state.Resync, state.Outdated, state.Synced} {
@@ -30,7 +30,7 @@ func TestWhole(t *testing.T) {
 	cluster := ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"}
 	record := ha.Record{Guest: ha.GuestID(g.ID), Epoch: 4, Rev: 1, Owner: "b", Standby: "a", Run: true, Level: ha.LevelResume, Outdated: true}
 	seq := uint64(0)
-	tell := func(ready bool, events ...ha.Event) { // and wait until the core knows
+	tell := func(ready bool, events ...ha.Event) { // also waits until the core has processed them
 		for _, e := range events {
 			g.host.Core.Tell(e)
 		}
@@ -64,8 +64,8 @@ func TestWhole(t *testing.T) {
 	want("it is complete", true)
 }
 
-// TestImageLeavesRoomForGuests: the room of a replica's image is what is free without
-// what the guests that run here, and other replicas, may still write.
+// TestImageLeavesSpaceForGuests checks that the space offered for a replica image excludes what
+// running guests and other replicas may still allocate.
 func TestImageLeavesRoomForGuests(t *testing.T) {
 	dir := t.TempDir()
 	hostInfo := &Host{RAMDir: dir, Planner: &planned{}, State: state.Host{

@@ -12,20 +12,21 @@ import (
 	"vmctl/vm"
 )
 
-// silenceLook is the time between two looks for signs of life.
+// hangCheckInterval is the time between checks for signs of life.
 const silenceLook = 2 * time.Second
 
-// silence is how long a guest has shown no sign of life. The zero value has not looked yet.
+// hangDetector measures how long a guest has shown no sign of life. The zero value is ready to use.
 type silence struct {
-	since  time.Time // zero: it shows some
-	life   time.Time // when it did for certain
+	since  time.Time // start of the silence; zero while the guest is alive
+	life   time.Time // last time the guest was certainly alive
 	looked time.Time
 	disks  uint64
 }
 
-// of takes in what a guest shows, and says how long it has been silent. One whose agent has ended in
-// order has closed its port, and one that works uses its disks, whatever keeps its agent. What
-// counts ends when the agent was asked last: that may be a while ago.
+// observe records a sample and returns how long the guest has been silent. A guest is not silent if
+// its guest agent port is closed, which means the guest agent exited cleanly, or if it uses its
+// disks, whatever blocks the guest agent. Silence is counted only up to the last unanswered
+// request, which may be a while ago.
 func (s *silence) of(now time.Time, agent clock.Status, signs vm.Signs) time.Duration {
 	if agent.Seen.After(s.life) {
 		s.life = agent.Seen
@@ -45,8 +46,8 @@ func (s *silence) of(now time.Time, agent clock.Status, signs vm.Signs) time.Dur
 	return max(0, agent.Failed.Sub(s.since))
 }
 
-// watchSilence ends a guest that has hung, if its user wants that, so that the restart policy
-// decides.
+// watchForHang stops a hung guest if hang detection is configured, so that the restart policy
+// applies.
 func watchSilence(ctx context.Context, g *Guest, m *state.Machine) {
 	if m.Clock == nil {
 		return
@@ -55,7 +56,7 @@ func watchSilence(ctx context.Context, g *Guest, m *state.Machine) {
 	task.Every(ctx, silenceLook, func() {
 		now := g.Now()
 		bound := now.Record.Spec.Restart.Silence()
-		// A guest that waits for its disks or memory is as silent.
+		// A guest that waits for streamed disk blocks or post-copy pages would look hung.
 		if bound == 0 || now.Record.Filling != nil || now.Place.Arriving != nil {
 			silent = silence{}
 			return

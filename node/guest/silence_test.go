@@ -8,7 +8,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestIdleGuestIsAsked: nobody has asked a guest that has just booted, and does nothing yet.
+// TestIdleGuestIsNotHungUntilPolled checks that a freshly booted, idle guest does not count as hung
+// because of a request that failed before its guest agent started.
 func TestIdleGuestIsAsked(t *testing.T) {
 	var s silence
 	idle, asked := vm.Signs{Port: true, Disks: 7}, time.Unix(0, 0)
@@ -25,10 +26,10 @@ func TestSilence(t *testing.T) {
 	for i, step := range []struct {
 		what    string
 		answers bool
-		agent   bool // its port is open
+		agent   bool // the guest agent port is open
 		disks   uint64
 		silent  time.Duration
-		life    int // when it was seen to live
+		life    int // expected lastAlive, in seconds
 	}{
 		{"well", true, true, 5, 0, 0},
 		{"busy: its agent waits for something", false, true, 7, 0, 0},
@@ -50,7 +51,7 @@ func TestSilence(t *testing.T) {
 			t.Errorf("%s: silent for %v, want %v", step.what, silent, step.silent)
 		}
 		if i == 1 {
-			s.life = at(0) // what follows counts from here
+			s.life = at(0) // baseline for the following steps
 		}
 		if !s.life.Equal(at(step.life)) {
 			t.Errorf("%s: it was alive at %v, want %d", step.what, s.life.Unix(), step.life)

@@ -13,10 +13,11 @@ import (
 	"vmctl/vm/disk"
 )
 
-// tpmEvery is what a guest that boots after a power cut may have lost of its TPM.
+// tpmSaveInterval is how often the TPM state is saved, and thus how much of it a power failure can
+// lose.
 const tpmEvery = 100 * time.Millisecond
 
-// keepTPM has what the guest's TPM learns on the disk for it, until ctx ends.
+// persistTPM periodically saves the guest's TPM state to its TPM disk, until ctx is done.
 func keepTPM(ctx context.Context, g *Guest, m *state.Machine) {
 	disks := m.Spec().Disks
 	i := slices.IndexFunc(disks, func(d vm.Disk) bool { return d.Bus == vm.BusTPM })

@@ -9,7 +9,8 @@ import (
 	"vmctl/vm"
 )
 
-// Whole says whether the guest runs on a node that has a replica in sync.
+// IsInSync reports whether the guest is running with a replica that is in sync. It works on both
+// the owner and the peer.
 func (g *Guest) Whole(ctx context.Context) bool {
 	now := g.Now()
 	if own := now.Mine(); own || now.Record.Spec.Protection.Level == vm.ProtectNone {

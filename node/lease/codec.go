@@ -9,18 +9,18 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Encoder gives the messages of one direction of one connection their form. A
-// calm pair says the same every time: such a message travels as its sequence
-// number. That is exact because a connection keeps order and loses nothing;
-// what was said is remembered by its SHA-256, so that an end with many
-// connections keeps 32 bytes for each. Not safe for concurrent use; the zero value
-// is for a new connection.
+// Encoder encodes the messages for one direction of one connection. An idle cluster repeats the
+// same heartbeat and acknowledgement, so a repeated message is sent as just its sequence number.
+// This is lossless because the connection is ordered and reliable. Only the SHA-256 of the previous
+// message is stored, so a witness with many connections needs 32 bytes for each.
+//
+// An Encoder is not safe for concurrent use. The zero value is ready for a new connection.
 type Encoder struct {
-	last [sha256.Size]byte // of the last heartbeat or acknowledgement; zero: nothing was sent yet
+	last [sha256.Size]byte // hash of the last heartbeat or acknowledgement; zero if none
 }
 
-// Frame gives a message's kind and body. What it returns must be the next frame
-// sent; if it is not, the connection must end.
+// Frame returns the frame kind and body for a message. The caller must send this frame next, or
+// else close the connection.
 func (e *Encoder) Frame(m ha.Message) (wire.Kind, any, error) {
 	kind, err := kindOf(m)
 	if err != nil {
@@ -44,8 +44,8 @@ func (e *Encoder) Frame(m ha.Message) (wire.Kind, any, error) {
 	return kind, m, err
 }
 
-// repeats says whether m is what was said last, and remembers it. A connection
-// carries heartbeats one way and acknowledgements the other.
+// repeats reports whether m equals the previous message, and remembers m. One hash is enough,
+// because a connection carries heartbeats in one direction and acknowledgements in the other.
 func (e *Encoder) repeats(kind wire.Kind, m any) (bool, error) {
 	body, err := wire.Encode(m)
 	if err != nil {
@@ -57,20 +57,19 @@ func (e *Encoder) repeats(kind wire.Kind, m any) (bool, error) {
 	return same, nil
 }
 
-// Decoder reads the messages of one direction of one connection. Not safe for
-// concurrent use.
+// Decoder decodes the messages for one direction of one connection. It is not safe for concurrent
+// use.
 type Decoder struct {
 	from ha.NodeID
 	kept string     // the last heartbeat, packed
-	last ha.Message // the last acknowledgement, or heartbeat that is long; its slices nobody may change
+	last ha.Message // the last acknowledgement or unpackable heartbeat; its slices are read-only
 }
 
-// NewDecoder is for a connection whose other end proved to be from.
+// NewDecoder returns a Decoder for a connection whose remote end is authenticated as from.
 func NewDecoder(from ha.NodeID) Decoder { return Decoder{from: from} }
 
-// Message reads a frame of the lease protocol and checks that its sender is the
-// one the connection proved. The message shares memory with others of this
-// connection: it must not be changed.
+// Message decodes a frame and checks that its sender is the authenticated node. The message shares
+// memory with other messages of this connection and must not be modified.
 func (d *Decoder) Message(kind wire.Kind, body []byte) (ha.Message, error) {
 	message, err := d.read(kind, body)
 	if err != nil {
@@ -88,8 +87,8 @@ func (d *Decoder) Message(kind wire.Kind, body []byte) (ha.Message, error) {
 	return message, nil
 }
 
-// keep makes a heartbeat small. What it returns shares its names with what is
-// kept, so that whoever keeps records of it does not keep the names again.
+// remember stores a heartbeat in compact form. The returned message shares its strings with the
+// stored copy, so that retaining its records does not duplicate them.
 func (d *Decoder) keep(m ha.Heartbeat) ha.Message {
 	if d.kept = pack(&m); d.kept != "" {
 		d.last = nil
@@ -124,7 +123,7 @@ func (d *Decoder) read(kind wire.Kind, body []byte) (ha.Message, error) {
 	return nil, fmt.Errorf("lease connection: frame of kind %d: %w", kind, wire.ErrMalformed)
 }
 
-// again is the last message under another sequence number.
+// repeatLast returns the previous message with a new sequence number.
 func (d *Decoder) again(kind wire.Kind, seq uint64) (ha.Message, error) {
 	if kind == kindSameHeartbeat && d.kept != "" {
 		m := unpack(d.from, d.kept)

@@ -9,7 +9,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// travel encodes a message as it goes over a connection and decodes it again.
+// roundTrip encodes a message as for a connection and decodes it again.
 func travel(t *testing.T, out *Encoder, in *Decoder, m ha.Message) (wire.Kind, ha.Message) {
 	t.Helper()
 	kind, body, err := out.Frame(m)
@@ -76,8 +76,8 @@ func TestRepeatedMessagesAreShort(t *testing.T) {
 	}
 }
 
-// A calm heartbeat must stay a few bytes: its size is what a witness of many
-// pairs is made of.
+// TestShortFormIsShort checks that a repeated heartbeat takes only a few bytes. Such heartbeats
+// dominate the traffic of a witness that serves many clusters.
 func TestShortFormIsShort(t *testing.T) {
 	out := Encoder{}
 	if _, _, err := out.Frame(everyMessage[0]); err != nil {

@@ -6,9 +6,10 @@ import (
 	"vmctl/ha"
 )
 
-// compact makes a decoded heartbeat smaller that is too long to be packed: it is
-// kept, and so are its records in the core. The decoder makes a string of its own of every name, though they are
-// nearly all the same three, and leaves room at the end of lists.
+// compact reduces the memory use of a decoded heartbeat that is too long to pack. The Decoder
+// retains the heartbeat, and the lease core retains its records. Decoding allocates a separate
+// string for every name, although nearly all are the same three, and leaves spare capacity in
+// slices.
 func compact(m *ha.Heartbeat) {
 	var names []ha.NodeID
 	one := func(id *ha.NodeID) {

@@ -9,8 +9,8 @@ import (
 	"vmctl/ha"
 )
 
-// Of a kept heartbeat that is too long to be packed equal names must be one
-// string, and lists have no room to spare.
+// TestRetainedHeartbeatIsCompact checks that in a heartbeat that is too long to pack, equal names
+// share one string and slices have no spare capacity.
 func TestKeptHeartbeatIsCompact(t *testing.T) {
 	sent := everyMessage[0].(ha.Heartbeat)
 	sent.Cluster.Nodes, sent.Cluster.Witness = [2]ha.NodeID{"host-a", "host-b"}, "witness-1"

@@ -15,21 +15,21 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Decider owns the lease core: one goroutine steps it and executes its actions
-// in order. Nothing it calls may wait for a network or a guest; the database is
-// the one thing it waits for, because a vote must be durable before it is cast.
+// Driver owns the lease core. One goroutine steps the core and executes its actions in order. No
+// callback may wait for the network or a guest. The Driver waits only for the database, because a
+// vote must be durable before it is cast.
 type Decider struct {
-	// Set before Run.
+	// These fields must be set before Run.
 	Guests Guests
 	Send   func(to ha.NodeID, m ha.Message)
 	Fence  func(ha.Fence)
 	Shared func(ha.Cluster)
-	Notice func(ha.Action) // Alarm and Note
+	Notice func(ha.Action) // receives all other actions, such as alarms and notes
 
 	core    *ha.Core
 	db      *store.DB
 	tick    time.Duration
-	length  atomic.Int64 // of a lease
+	length  atomic.Int64 // current lease duration
 	log     *slog.Logger
 	events  chan ha.Event
 	queries chan func(*ha.Core)
@@ -40,7 +40,7 @@ type Decider struct {
 	waiting map[uint64]chan ha.Reply
 }
 
-// Guests is what the core may want of the guests here. None may wait.
+// Guests receives the lease core's actions for the guests on this node. Its methods must not block.
 type Guests interface {
 	Owned(ha.Record)
 	Renew(ha.Renew)
@@ -50,7 +50,7 @@ type Guests interface {
 	Settled(ha.Settled)
 }
 
-// NewDecider has no core before Load.
+// NewDriver returns a Driver without a core. Call Load to create the core.
 func NewDecider(db *store.DB, log *slog.Logger) *Decider {
 	return &Decider{
 		db: db, log: log,
@@ -62,8 +62,8 @@ func NewDecider(db *store.DB, log *slog.Logger) *Decider {
 	}
 }
 
-// Load makes the lease core of what is stored, and returns its records. Once Run was
-// called it has to be called from Inspect.
+// Load creates the lease core from the stored state and returns the stored lease records. Once Run
+// has started, Load may only be called from within Inspect.
 func (d *Decider) Load(self string, boot uint64) ([]ha.Record, error) {
 	setup := ha.Setup{Self: ha.NodeID(self), Boot: boot, Timing: ha.DefaultTiming(), Start: ha.Time(guard.Now())}
 	err := d.db.View(func(tx *store.Tx) error {
@@ -88,7 +88,7 @@ func (d *Decider) Load(self string, boot uint64) ([]ha.Record, error) {
 	return setup.Records, err
 }
 
-// LeaseTime is how long a lease lasts.
+// LeaseTime returns the current lease duration.
 func (d *Decider) LeaseTime() time.Duration { return time.Duration(d.length.Load()) }
 
 func (d *Decider) measure(c ha.Cluster) {
@@ -98,11 +98,11 @@ func (d *Decider) measure(c ha.Cluster) {
 	d.length.Store(int64(c.Lease))
 }
 
-// Fatal tells why the agent cannot go on: what the disk holds of a decision is known
-// only to its next start.
+// Fatal returns a channel that receives an error if it is uncertain whether a decision reached the
+// disk. The agent must then exit, because only a restart can find out.
 func (d *Decider) Fatal() <-chan error { return d.fatal }
 
-// Run steps the core until ctx ends.
+// Run steps the core until ctx is done.
 func (d *Decider) Run(ctx context.Context) {
 	defer close(d.done)
 	ticker := time.NewTicker(d.tick)
@@ -121,7 +121,8 @@ func (d *Decider) Run(ctx context.Context) {
 	}
 }
 
-// Deliver takes a message from a link; a full queue loses it, as a network may.
+// Deliver queues a received message for the core. If the queue is full the message is dropped,
+// which the protocol tolerates like any packet loss.
 func (d *Decider) Deliver(m ha.Message) {
 	select {
 	case d.events <- ha.Received{Message: m}:
@@ -129,7 +130,8 @@ func (d *Decider) Deliver(m ha.Message) {
 	}
 }
 
-// Tell hands the core an event of this node, which must not be lost.
+// Submit queues a local event for the core. Local events must not be lost, so Submit blocks while
+// the queue is full.
 func (d *Decider) Tell(event ha.Event) {
 	select {
 	case d.events <- event:
@@ -151,7 +153,7 @@ func (d *Decider) Inspect(ctx context.Context, query func(*ha.Core)) error {
 	}
 }
 
-// Request makes a request of the core and waits for its reply.
+// Request sends a request to the core and waits for the reply.
 func (d *Decider) Request(ctx context.Context, make func(id uint64) ha.Event) error {
 	reply := d.reply()
 	err := d.Inspect(ctx, func(*ha.Core) {
@@ -162,7 +164,7 @@ func (d *Decider) Request(ctx context.Context, make func(id uint64) ha.Event) er
 	if err != nil {
 		return err
 	}
-	select { // what is done is done, whoever has left meanwhile
+	select { // prefer a finished reply, even if ctx is already done
 	case r := <-reply:
 		return replyError(r)
 	default:
@@ -179,7 +181,7 @@ func (d *Decider) Request(ctx context.Context, make func(id uint64) ha.Event) er
 
 func (d *Decider) reply() chan ha.Reply { return make(chan ha.Reply, 1) }
 
-// replyError gives a refusal of the core the API's code.
+// replyError converts a refusal by the core to an API error. It returns nil for success.
 func replyError(r ha.Reply) error {
 	codes := map[ha.Code]api.Code{
 		ha.CodeNotFound: api.NotFound, ha.CodeConflict: api.Conflict, ha.CodeNotOwner: api.Conflict, ha.CodeUnsafe: api.Unsafe,
@@ -195,8 +197,8 @@ func replyError(r ha.Reply) error {
 	return &api.Error{Code: code, Message: r.Text}
 }
 
-// step feeds one event and executes what follows. A durable action that fails
-// drops the rest of its list, and the core hears of it.
+// step feeds one event to the core and executes the resulting actions. If a durable action fails,
+// the remaining actions are dropped and the failure is fed back to the core.
 func (d *Decider) step(event ha.Event) {
 	for event != nil {
 		actions := d.core.Step(ha.Time(guard.Now()), event)
@@ -205,7 +207,7 @@ func (d *Decider) step(event ha.Event) {
 		if err != nil {
 			d.log.Error("cannot store a decision", "error", err)
 			if errors.Is(err, store.ErrUncertain) {
-				// What the disk holds is known only to the next start.
+				// Only a restart can find out what the disk holds.
 				select {
 				case d.fatal <- err:
 				default:
@@ -220,8 +222,8 @@ func (d *Decider) step(event ha.Event) {
 	}
 }
 
-// persist makes the durable actions, which stand first, so in one transaction,
-// and returns the others.
+// persist stores the durable actions, which always come first, in one transaction. It returns the
+// remaining actions.
 func (d *Decider) persist(actions []ha.Action) ([]ha.Action, error) {
 	n := 0
 	for n < len(actions) && durable(actions[n]) {
@@ -278,7 +280,8 @@ func storeDecision(tx *store.Tx, action ha.Action) error {
 	return fmt.Errorf("no way to store %T", action)
 }
 
-// storeEnd notes what the record that is replaced says of the owner before.
+// storeEpochEnd records, when the owner changes, the previous owner's last epoch and whether its
+// replica was in sync.
 func storeEnd(tx *store.Tx, next ha.Record) error {
 	before, err := records.Leases.Get(tx, string(next.Guest))
 	if errors.Is(err, store.ErrNotFound) || err == nil && before.Value.Owner == next.Owner {

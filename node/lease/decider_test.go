@@ -10,8 +10,8 @@ import (
 	"vmctl/node/lease/leasetest"
 )
 
-// TestRequestOfOneWhoLeaves: a request whose caller has gone is done and said to be,
-// or not done.
+// TestCanceledRequest checks that a canceled request either takes effect and reports success, or
+// does neither.
 func TestRequestOfOneWhoLeaves(t *testing.T) {
 	t.Parallel()
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))

@@ -1,11 +1,12 @@
-// Package lease carries the lease protocol's messages between nodes and to the
-// witness, on connections of their own.
+// Package lease runs the lease protocol of package ha on a node. Driver steps the lease core and
+// executes its actions. Links carries the protocol's messages between the nodes and to the witness,
+// on dedicated connections.
 //
-// It knows how ha's messages are framed and who may send what. It must not
-// look into them: ha decides, this package delivers or loses them.
+// The transport knows how messages are framed and who may send them, but must not interpret them:
+// ha makes the decisions, and this package delivers or drops the messages.
 //
-// Invariants: a message is delivered only if its sender is the one that the
-// connection's certificate proved; nothing here ever waits for a slow or dead
-// target, and what was queued for a link that broke is thrown away: a renewal
-// that is late says a wrong thing.
+// Invariants:
+//   - A message is delivered only if its sender matches the connection's certificate.
+//   - Sending never waits for a slow or dead target.
+//   - Messages queued for a broken link are discarded, because a late renewal is misleading.
 package lease

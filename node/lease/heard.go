@@ -7,16 +7,16 @@ import (
 	"vmctl/ha"
 )
 
-// usualWindow is the window of leases of the usual length. A voter that has been silent for
-// longer is not there for people, although a long lease may be waited for.
+// defaultWindow is the protocol's window at the default lease duration. A voter that has been
+// silent for longer is shown as unreachable, even if a long lease makes the protocol wait longer.
 var usualWindow = ha.Time(ha.DefaultTiming().Window())
 
-// Recently says whether a voter was heard a moment ago.
+// IsRecent reports whether a voter last seen at lastSeen still counts as reachable.
 func Recently(core ha.Status, heard ha.Time) bool {
 	return heard != 0 && core.Now-heard <= min(core.Patience, usualWindow)
 }
 
-// PeerHeard says whether the lease core hears the peer.
+// IsPeerReachable reports whether the lease core has recently received a message from the peer.
 func (d *Decider) PeerHeard() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

@@ -12,59 +12,58 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Purpose names the connections that carry the lease protocol and nothing
-// else, so that no bulk data delays a renewal.
+// Purpose identifies the connections that carry the lease protocol. They carry nothing else, so
+// that bulk data cannot delay a renewal.
 const Purpose = "lease"
 
 const (
-	// silence ends a lease connection that has been silent this long:
-	// heartbeats are five times as frequent, and a new connection is made while
-	// the lease still lasts.
+	// peerTimeout closes a silent lease connection. It spans five heartbeats, and leaves time to
+	// reconnect before the lease expires.
 	silence = time.Second
-	// witnessSilence is the same for the link to a witness, to which a calm node
-	// speaks every third of a lease: two ticks late must not end the link, and
-	// a new one must still be there before the lease ends.
+	// witnessTimeout is the equivalent for the link to a witness, which an idle node contacts every
+	// third of a lease. A heartbeat that is two ticks late must not close the link, and a new link
+	// must still be up before the lease expires.
 	witnessSilence = 1300 * time.Millisecond
-	// shortestSilence is three heartbeats of a node with the shortest lease.
+	// minLinkTimeout spans three heartbeats at the shortest lease duration.
 	shortestSilence = 300 * time.Millisecond
 	redialPause     = 100 * time.Millisecond
-	// longestPause is what the pause grows to while a target cannot be reached.
-	// A thousand pairs whose witness comes back must not keep it busy refusing.
+	// maxRedialDelay caps the backoff while a target is unreachable. The backoff keeps a thousand
+	// clusters from overwhelming a witness that has just come back.
 	longestPause = 400 * time.Millisecond
 	linkIdle     = 30 * time.Second
 	linkQueue    = 32
-	// stale is how long a message may wait for its link: one that is later says
-	// a wrong thing.
+	// maxMessageAge is how long a message may wait for its link. An older message would be
+	// misleading and is dropped.
 	stale = 500 * time.Millisecond
 )
 
-// errLength ends a connection whose bounds are those of leases of another length.
+// errLeaseTimeChanged closes a connection whose timeouts were set for a different lease duration.
 var errLength = errors.New("leases have another length")
 
-// Links carries the lease protocol's messages. Sending never waits: a message
-// that finds its queue full or its link down is lost, as the protocol allows.
+// Links carries the lease protocol's messages. Sending never blocks: a message is dropped if its
+// queue is full or its link is down, which the protocol tolerates.
 type Links struct {
 	dial    func(ctx context.Context, to ha.NodeID) (*wire.Conn, error)
 	deliver func(ha.Message)
 	status  func(to ha.NodeID, up bool)
 	log     *slog.Logger
-	ctx     context.Context // ends the outgoing links
+	ctx     context.Context // closes the outgoing links when done
 
-	// Length is how long a lease lasts; nil: as long as usual. Set before the first Send.
+	// LeaseTime returns the lease duration. If it is nil, the default applies. It must be set
+	// before the first Send.
 	Length func() time.Duration
 
 	tasks sync.WaitGroup
 
 	mu       sync.Mutex
-	ended    bool // no new links
+	ended    bool // no new links may be opened
 	outgoing map[ha.NodeID]*outlet
 	incoming map[ha.NodeID]*outlet
 }
 
-// New makes links. dial connects to a target (nil for a witness, which only
-// answers, and status with it); deliver gets every message, status hears when an outgoing link
-// comes up or breaks. Both must not wait. The links end with ctx; Wait then
-// waits for them.
+// NewLinks returns a Links. dial connects to a target. deliver receives every message, and status
+// is called when an outgoing link comes up or goes down. Neither may block. A witness only answers,
+// and passes nil for dial and status. The links close when ctx is done; use Wait to wait for that.
 func New(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn, error),
 	deliver func(ha.Message), status func(ha.NodeID, bool), log *slog.Logger) *Links {
 	return &Links{
@@ -73,7 +72,7 @@ func New(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn,
 	}
 }
 
-// Wait returns when ctx has ended and every outgoing link with it.
+// Wait blocks until the context is done and all outgoing links have closed.
 func (l *Links) Wait() {
 	<-l.ctx.Done()
 	l.mu.Lock()
@@ -82,11 +81,11 @@ func (l *Links) Wait() {
 	l.tasks.Wait()
 }
 
-// outlet is one queue of messages on their way.
+// sendQueue holds the outgoing messages for one target.
 type outlet struct {
 	queue  chan queued
 	used   time.Time
-	dialed bool // this end makes its connections
+	dialed bool // this side dials the connections
 }
 
 type queued struct {
@@ -96,7 +95,8 @@ type queued struct {
 
 func newOutlet() *outlet { return &outlet{queue: make(chan queued, linkQueue), used: time.Now()} }
 
-// Send queues a message for its link; a link to a new target is made.
+// Send queues a message for its target. A request opens a link if there is none. A reply uses the
+// target's incoming connection and is dropped if there is none.
 func (l *Links) Send(to ha.NodeID, message ha.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -121,7 +121,7 @@ func (l *Links) Send(to ha.NodeID, message ha.Message) {
 	}
 }
 
-// keepUp holds a link to a target as long as messages are sent to it.
+// maintainLink keeps a link to a target connected for as long as messages are sent to it.
 func (l *Links) keepUp(to ha.NodeID, out *outlet) {
 	defer func() {
 		l.mu.Lock()
@@ -147,7 +147,7 @@ func (l *Links) keepUp(to ha.NodeID, out *outlet) {
 			last = text
 		}
 		select {
-		case <-time.After(pause/2 + rand.N(pause)): // nodes are not in step
+		case <-time.After(pause/2 + rand.N(pause)): // jitter keeps nodes from redialing in lockstep
 		case <-l.ctx.Done():
 		}
 		pause = min(2*pause, longestPause, l.length()/5)
@@ -162,7 +162,8 @@ func (l *Links) length() time.Duration {
 	return l.Length()
 }
 
-// hurry has a connection found dead while a short lease still lasts.
+// scaleTimeouts shortens a connection's timeouts for short leases, so that a dead connection is
+// detected before the lease expires.
 func (l *Links) hurry(conn *wire.Conn) {
 	if usual := ha.DefaultTiming().Lease; l.length() < usual {
 		read, _ := conn.Timeouts()
@@ -177,8 +178,8 @@ func (l *Links) idle(out *outlet) bool {
 	return time.Since(out.used) > linkIdle
 }
 
-// drain throws away what was queued while a link was down: a heartbeat that is
-// late says a wrong thing.
+// drain discards the messages that were queued while a link was down, because a late heartbeat is
+// misleading.
 func drain(queue chan queued) {
 	for {
 		select {
@@ -189,7 +190,8 @@ func drain(queue chan queued) {
 	}
 }
 
-// carry runs one connection: a writer here, a reader beside it.
+// runConn serves one connection until it fails. It writes in the calling goroutine and reads in a
+// second one.
 func (l *Links) carry(conn *wire.Conn, from ha.NodeID, out *outlet) error {
 	ctx, cancel := context.WithCancelCause(l.ctx)
 	defer cancel(nil)
@@ -236,21 +238,21 @@ func (l *Links) carry(conn *wire.Conn, from ha.NodeID, out *outlet) error {
 	}
 }
 
-// Options bound a lease connection between nodes: a side that hears nothing for
-// silence, or cannot write, gives it up. The frames are small, and so is what is
-// read ahead.
+// Options returns the wire options for a lease connection between nodes. Either side closes the
+// connection if it cannot read or write for peerTimeout. The read buffer is small, because the
+// frames are.
 func Options() wire.Options {
 	return wire.Options{MaxFrame: 1 << 20, Buffer: 4 << 10, ReadTimeout: silence, WriteTimeout: silence}
 }
 
-// WitnessOptions bound a lease connection to a witness.
+// WitnessOptions returns the wire options for a lease connection to a witness.
 func WitnessOptions() wire.Options {
 	opts := Options()
 	opts.ReadTimeout, opts.WriteTimeout = witnessSilence, witnessSilence
 	return opts
 }
 
-// Serve carries a lease connection that came in; it is a peer.Handler.
+// Serve handles an incoming lease connection. It is a transport.Handler.
 func (l *Links) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(silence, silence)
 	from, out := ha.NodeID(hello.Node), newOutlet()

@@ -17,7 +17,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// end is one node's links with what they told it.
+// endpoint is one node's Links, with a record of the messages and status changes delivered.
 type end struct {
 	*Links
 	mu   sync.Mutex
@@ -43,7 +43,7 @@ func (e *end) heard() []ha.Message {
 
 func (e *end) status() []bool { e.mu.Lock(); defer e.mu.Unlock(); return append([]bool(nil), e.ups...) }
 
-// bubble runs test with a context; everything must have ended after it.
+// inBubble runs test in a synctest bubble. All goroutines must exit once the context is canceled.
 func bubble(t *testing.T, test func(t *testing.T, ctx context.Context)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -52,7 +52,7 @@ func bubble(t *testing.T, test func(t *testing.T, ctx context.Context)) {
 	})
 }
 
-// connect makes a's dial lead to b, as long as it is not cut; it counts.
+// connect routes a's dials to b and returns a counter of the dials.
 func connect(a, b *end, self ha.NodeID) (dials *int) {
 	dials = new(int)
 	a.dial = func(ctx context.Context, _ ha.NodeID) (*wire.Conn, error) {
@@ -91,7 +91,7 @@ func TestBothWays(t *testing.T) {
 		connect(b, a, "b")
 		var wantA, wantB []ha.Message
 		for _, m := range everyMessage {
-			if isReply(m) { // goes back on the connection of who asked
+			if isReply(m) { // a reply uses the requester's connection
 				b.Send("a", from(m, "b"))
 				wantA = append(wantA, from(m, "b"))
 			} else {
@@ -136,7 +136,7 @@ func TestSpoofedSenderEndsTheConnection(t *testing.T) {
 		dials := connect(a, b, "a")
 		a.Send("b", everyMessage[0])
 		synctest.Wait()
-		a.Send("b", from(everyMessage[0], "b")) // as if b had said it itself
+		a.Send("b", from(everyMessage[0], "b")) // spoofs b as the sender
 		a.Send("b", everyMessage[1])
 		synctest.Wait()
 		if got := b.heard(); len(got) != 1 {
@@ -150,7 +150,7 @@ func TestSpoofedSenderEndsTheConnection(t *testing.T) {
 		if *dials != 2 {
 			t.Errorf("%d connections", *dials)
 		}
-		b.Send("a", from(everyMessage[3], "c")) // an answer in another's name
+		b.Send("a", from(everyMessage[3], "c")) // a reply with a spoofed sender
 		synctest.Wait()
 		if got := a.heard(); len(got) != 0 || a.status()[len(a.status())-1] {
 			t.Errorf("a took %+v", got)
@@ -158,7 +158,8 @@ func TestSpoofedSenderEndsTheConnection(t *testing.T) {
 	})
 }
 
-// hole is a peer that takes everything and says nothing, or does not even read.
+// blackHole returns a dialer for a peer that never answers. If reads is false, the peer does not
+// read either.
 func hole(ctx context.Context, reads bool) func(context.Context, ha.NodeID) (*wire.Conn, error) {
 	return func(context.Context, ha.NodeID) (*wire.Conn, error) {
 		near, far := net.Pipe()
@@ -302,7 +303,7 @@ func TestEverythingEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// A witness only answers.
+// TestLinksThatOnlyAnswer checks that Send is safe on a witness, which has no dialer.
 func TestLinksThatOnlyAnswer(t *testing.T) {
 	l := New(t.Context(), nil, func(ha.Message) {}, nil, slog.New(slog.DiscardHandler))
 	l.Send("a", everyMessage[0])
@@ -328,7 +329,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// encoded is a message's body as it travels.
+// encoded returns the frame body of a message.
 func encoded(f *testing.F, m ha.Message) []byte {
 	near, far := net.Pipe()
 	defer near.Close()
@@ -341,8 +342,8 @@ func encoded(f *testing.F, m ha.Message) []byte {
 	return append([]byte(nil), body...)
 }
 
-// The link to a witness outlives a calm node's pause between two heartbeats, a
-// tick late, and is found dead while its lease leaves time for a new one.
+// TestWitnessTimeout checks that the witness link survives an idle node's heartbeat interval plus
+// late ticks, and that a dead link is detected in time to reconnect within the lease.
 func TestWitnessSilence(t *testing.T) {
 	timing := ha.DefaultTiming()
 	quiet := timing.Lease/3 + 2*timing.Tick

@@ -7,7 +7,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Kinds of the lease protocol's frames.
+// Frame kinds of the lease protocol.
 const (
 	kindHeartbeat wire.Kind = 16 + iota
 	kindAck
@@ -15,13 +15,13 @@ const (
 	kindAskReply
 	kindClaim
 	kindClaimReply
-	// The heartbeat or acknowledgement that this
-	// connection carried last, but for its sequence number, which is the body.
+	// These kinds repeat the connection's previous heartbeat or acknowledgement. The body is the
+	// new sequence number.
 	kindSameHeartbeat
 	kindSameAck
 )
 
-// kindOf gives a message's kind.
+// kindOf returns the frame kind of a message.
 func kindOf(m ha.Message) (wire.Kind, error) {
 	switch m.(type) {
 	case ha.Heartbeat:
@@ -40,8 +40,8 @@ func kindOf(m ha.Message) (wire.Kind, error) {
 	return 0, fmt.Errorf("no wire form for %T", m)
 }
 
-// isReply says whether a message answers one that came in, and so goes back on
-// the sender's connection.
+// isReply reports whether m is a reply, which is sent on the connection that the request came in
+// on.
 func isReply(m ha.Message) bool {
 	switch m.(type) {
 	case ha.Ack, ha.AskReply, ha.ClaimReply:

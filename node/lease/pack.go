@@ -8,21 +8,21 @@ import (
 	"vmctl/ha"
 )
 
-// maxPacked is the longest packed heartbeat. One string of it keeps it all in
-// memory, and a core keeps strings of records for as long as they do not
-// change: the longer one is, the more could be kept for little.
+// maxPacked is the maximum size of a packed heartbeat. Any substring pins the whole packed string
+// in memory, and the lease core retains a record's strings until the record changes. The limit
+// bounds that waste.
 const maxPacked = 1 << 10
 
-// usual are names that need no place in a packed heartbeat; the sender's comes
-// before them.
+// wellKnownNames are encoded by index in a packed heartbeat. The sender's name has the index before
+// them.
 var usual = [...]string{
 	"", string(ha.LevelNone), string(ha.LevelRestart), string(ha.LevelResume), string(ha.LevelFT),
 	string(ha.ModeWitness), string(ha.ModeFence), string(ha.ModeBias), string(ha.FenceVote),
 }
 
-// pack gives a heartbeat of that sender the form in which an end with many
-// connections keeps it: a fifth of what it takes as it is, its names included.
-// It is "" if it would be long.
+// pack serializes a heartbeat for storage in memory, at about a fifth of its decoded size including
+// strings. This matters on a witness with many connections. pack returns "" if the result would
+// exceed maxPacked.
 func pack(m *ha.Heartbeat) string {
 	p := packer{from: string(m.From)}
 	p.numbers(m.Boot, m.Seq, m.To, m.Cluster.Gen, uint64(m.Cluster.FenceDelay), uint64(m.Cluster.Lease))
@@ -62,7 +62,7 @@ func (p *packer) numbers(list ...uint64) {
 	}
 }
 
-// name writes a name, or where it stands already.
+// name writes s, or a reference to it if s is well known or was written before.
 func (p *packer) name(s string) {
 	if s == p.from {
 		p.numbers(1)
@@ -94,8 +94,8 @@ func (p *packer) record(r *ha.Record) {
 	p.numbers(r.Epoch, r.Rev, r.Promised, uint64(r.Lease), flags)
 }
 
-// unpack makes the heartbeat of that sender again. Its names are parts of the
-// packed one.
+// unpack reverses pack for a heartbeat sent by from. The strings in the result are substrings of
+// packed.
 func unpack(from ha.NodeID, packed string) (m ha.Heartbeat) {
 	u := unpacker{from: string(from), left: packed}
 	m.From = from
@@ -122,7 +122,7 @@ func unpack(from ha.NodeID, packed string) (m ha.Heartbeat) {
 type unpacker struct {
 	from  string
 	left  string
-	names [16]string // the first ones, in place
+	names [16]string // the first names, stored inline to avoid allocation
 	more  []string
 	n     int
 }

@@ -12,8 +12,8 @@ import (
 	"vmctl/ha"
 )
 
-// Every heartbeat comes out of its packed form as it went in, with fields that
-// are added one day.
+// TestPackedHeartbeatIsExact checks that pack and unpack round-trip random heartbeats, which also
+// covers fields added later.
 func TestPackedHeartbeatIsExact(t *testing.T) {
 	names := []string{"", "a", "host-b", "none", "resume", "!fence", "witness", "witness-1", "\x00\xff", strings.Repeat("n", 200)}
 	random := rand.New(rand.NewPCG(1, 2))
@@ -62,8 +62,8 @@ func TestPackedHeartbeatIsExact(t *testing.T) {
 	}
 }
 
-// A witness of a thousand pairs keeps every one's last heartbeat: it must be
-// small, and the names in its records no strings of their own.
+// TestRetainedHeartbeatIsPacked checks that the retained heartbeat is small and that its records
+// share its memory. A witness for a thousand clusters retains the last heartbeat of every node.
 func TestKeptHeartbeatIsPacked(t *testing.T) {
 	sent := ha.Heartbeat{From: "shop-host-a", Boot: 7, Seq: 1 << 20, To: 9, Cluster: ha.Cluster{
 		Gen: 1, By: "shop-host-a", Nodes: [2]ha.NodeID{"shop-host-a", "shop-host-b"}, Mode: ha.ModeWitness, Witness: "witness-0123456789ab",

@@ -8,7 +8,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Vet makes sure that a disk leads a program of root's to nothing that the guest's jail keeps from it.
+// CheckDisk verifies that a disk image refers to no file that the guest's sandbox hides. A tool
+// that opens the image as root would otherwise follow such a reference.
 func (r *Runner) Vet(g *state.Guest, d vm.Disk) (err error) {
 	switch file := g.Disk(d); {
 	case !r.Platform.Jail:
@@ -20,7 +21,8 @@ func (r *Runner) Vet(g *state.Guest, d vm.Disk) (err error) {
 	return err
 }
 
-// Inspect reads what a disk says of itself, once that is safe.
+// Inspect returns the image information of a disk, after CheckDisk has found the image safe to
+// open.
 func (r *Runner) Inspect(ctx context.Context, g *state.Guest, d vm.Disk) (disk.Info, error) {
 	if err := r.Vet(g, d); err != nil {
 		return disk.Info{}, err

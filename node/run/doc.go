@@ -1,7 +1,8 @@
-// Package run has a guest's QEMU run on this host under its lease: it starts one,
-// tells the guard each new deadline, and removes what an ended one left.
+// Package run runs a guest's QEMU process on this host under the guest's lease. It starts the
+// process, forwards each new lease deadline to the guard, and cleans up after the process has
+// exited.
 //
-// Whether the guest may run here is the lease core's to say. The guard enforces the
-// deadline; the agent, which is here, is the second who holds QEMU's process and
-// kills a guest whose guard does not.
+// The lease core decides whether the guest may run here, and the guard enforces the deadline. As a
+// second line of defense, the agent also holds a handle to the QEMU process and kills the guest if
+// the guard fails to freeze it.
 package run

@@ -14,32 +14,32 @@ import (
 	"vmctl/vm/guard"
 )
 
-// renewBound bounds one word with the guard, which answers in microseconds.
+// renewTimeout limits one request to the guard, which normally answers within microseconds.
 const renewBound = 500 * time.Millisecond
 
-// endBound bounds the end of a guard that does not answer.
+// guardKillTimeout limits the killing of an unresponsive guard.
 const endBound = time.Second
 
-// guardGrace is how long after a deadline the agent looks whether the guard has
-// frozen the guest; with guardAnswer it stays within the time that takeovers
-// allow for stopping.
+// guardGrace is how long after a lease deadline the agent checks that the guard has frozen the
+// guest. Together with guardStatusTimeout it stays within the time that a failover allows for
+// stopping the guest.
 const (
 	guardGrace  = 50 * time.Millisecond
 	guardAnswer = 100 * time.Millisecond
 )
 
-// guardPatience is how long a guard may be silent that has frozen its guest: on a
-// host with too much to do it gets its turn late, and an end would cost the memory.
+// frozenGuardTimeout is how long a guard that has frozen its guest may be unresponsive. On an
+// overloaded host the guard is scheduled late, and killing the guest would lose its memory.
 const guardPatience = 10 * time.Second
 
-// KeepLease tells the guard of a machine every new deadline, from the moment
-// there is a guard: QEMU may take longer to come up than a lease lasts. It goes
-// on until stop, which waits for it.
+// ForwardLease sends every new lease deadline to the machine's guard. It must be called as soon as
+// the guard exists, because QEMU may take longer to start than a lease lasts. The returned function
+// stops the forwarding and waits for it to end.
 func (r *Runner) KeepLease(g *state.Guest, client vm.Guard, epoch uint64) (stop func()) {
 	return task.Start(context.Background(), func(ctx context.Context) {
 		defer r.Cover(client.Launch())()
 		var told int64
-		minded := client.Launch().DeadlineNS // after it the guest must be frozen; 0: known to be
+		minded := client.Launch().DeadlineNS // the guest must be frozen after this; 0 once verified
 		isolation := client.Launch().Isolation
 		expiry := time.NewTimer(0)
 		defer expiry.Stop()
@@ -73,9 +73,9 @@ func (r *Runner) KeepLease(g *state.Guest, client vm.Guard, epoch uint64) (stop 
 	})
 }
 
-// mindGuard is the second holder of the guest's process: if the lease has ended
-// and the guard, stopped or stuck, has not frozen the guest, it is killed; then the
-// guard, which would stand in the way of the guest's return.
+// verifyFrozen backs up the guard after the lease has expired. If a stopped or stuck guard has not
+// frozen the guest, verifyFrozen kills the guest. It then kills the guard, which would otherwise
+// prevent the guest from starting again.
 func (r *Runner) mindGuard(ctx context.Context, g *state.Guest, client vm.Guard) {
 	var err error
 	for begin := guard.Now(); ; {
@@ -105,8 +105,8 @@ func statusWithin(ctx context.Context, client vm.Guard, bound time.Duration) (gu
 	return client.Status(ctx)
 }
 
-// tellIsolation hands a changed spec on to a guard that runs. One that an older
-// vmctl started keeps what it has.
+// updateIsolation sends a changed isolation setting to a running guard. A guard started by an older
+// vmctl keeps its current setting.
 func tellIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted guard.Isolation) {
 	ctx, cancel := context.WithTimeout(ctx, renewBound)
 	defer cancel()
@@ -115,8 +115,8 @@ func tellIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted 
 	}
 }
 
-// renew waits for a guard that does not answer no longer than until it has to be
-// looked at, after the deadline minded.
+// renew sends the current deadline to the guard. It waits for an unresponsive guard only until the
+// check after the enforced deadline is due.
 func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s state.State, minded int64) error {
 	bound := renewBound
 	if left := minded - guard.Now(); left > 0 {
@@ -125,7 +125,7 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 	ctx, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
 	var err error
-	if s.Arm != 0 { // it may end before one of a former witness, and a guard shortens none but Forever
+	if s.Arm != 0 { // the new lease may be shorter than a former witness's, and a guard only shortens Forever
 		err = client.Renew(ctx, s.Epoch, guard.Forever)
 	}
 	if err == nil {

@@ -17,17 +17,17 @@ import (
 
 func TestMain(m *testing.M) { runtest.Main(m) }
 
-// The agent is the second holder of QEMU's process: a guard that is stopped freezes
-// nothing, so the agent kills the guest within what takeovers allow for stopping it,
-// and the guard, whose socket the next one needs.
+// TestAgentBacksUpStoppedGuard checks that the agent kills a guest whose guard is stopped and
+// cannot freeze it, within the time that a failover allows. The agent also kills the guard, whose
+// socket the next guard needs.
 func TestStoppedGuardIsCovered(t *testing.T) {
 	t.Parallel()
 	t.Run("renewed", func(t *testing.T) { t.Parallel(); stoppedGuard(t, true) })
 	t.Run("never renewed", func(t *testing.T) { t.Parallel(); stoppedGuard(t, false) })
 }
 
-// leaseLeft is longer than it takes to stop the guard once it has its deadline: one
-// that was earlier than that would have frozen the guest.
+// leaseLeft is long enough for the test to stop the guard before the deadline. Otherwise the guard
+// would freeze the guest.
 const leaseLeft = 3 * time.Second
 
 func stoppedGuard(t *testing.T, renewed bool) {
@@ -69,7 +69,7 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	if guard.Now() < deadline {
 		t.Error("killed before the deadline")
 	}
-	stop() // what it does about the guard is done then
+	stop() // waits until the guard has been killed too
 	bound, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	if _, err := guard.Attach(bound, path("json")); !errors.Is(err, guard.ErrGone) {
@@ -78,8 +78,8 @@ func stoppedGuard(t *testing.T, renewed bool) {
 	g.Desk.Want(t, "a guard that does not freeze", nil, []string{"web/guard-failed"})
 }
 
-// On a host with too much to do a guard that has frozen its guest answers late. The
-// guest keeps its memory.
+// TestLateGuardKeepsFrozenGuest checks that a frozen guest is not killed when its guard answers
+// late, as on an overloaded host.
 func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	t.Parallel()
 	path := runtest.Dir(t)
@@ -116,8 +116,8 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 	g.Desk.Want(t, "a late guard", nil, nil)
 }
 
-// A lease that is armed may end before the one of a former witness. The word between, that
-// the guest needs none, does not always reach the guard.
+// TestArmedLeaseIsShorter checks that an armed lease can shorten the deadline granted by a former
+// witness, even if the guard missed the unlimited lease in between.
 func TestArmedLeaseIsShorter(t *testing.T) {
 	t.Parallel()
 	path, short, long := runtest.Dir(t), guard.Now()+int64(time.Minute), guard.Now()+int64(time.Hour)

@@ -11,28 +11,32 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Saved is the state of a guest at one instant that a QEMU is to go on from.
+// SavedState is a point-in-time capture of a guest from which a QEMU process can resume.
 type Saved struct {
 	Devices     []byte
-	RAM         string // path of its memory
-	Connections []byte // that were open; see state.Machine
-	// Captured returns when the guest's clock was last right, by this host's clock. It is called after Fill.
+	RAM         string // path of the memory file
+	Connections []byte // TCP connections that were open; see state.Machine
+	// CapturedAt returns when the guest's clock was last correct, by this host's clock. It is
+	// called after Fill.
 	Captured func() time.Time
-	// Fill, if not nil, writes the memory, whose file is there, and gives the devices' state, while
-	// QEMU comes up.
+	// Fill, if not nil, writes the guest's memory to the existing RAM file and returns the device
+	// state. It runs concurrently with QEMU's startup.
 	Fill func(context.Context) (devices []byte, err error)
-	Runs func() bool // says whether it is to run then
-	// Final is called last before the guest goes on, which uses the state up.
+	Runs func() bool // reports whether to continue the guest after loading
+	// Commit is the last callback before the guest continues, after which the saved state cannot be
+	// used again.
 	Final func(context.Context) error
 }
 
-// StartFrom resumes the guest in a new QEMU. options are those of its disks.
+// StartFrom resumes the guest from saved in a new QEMU process. options describes the guest's
+// disks.
 func (r *Runner) StartFrom(ctx context.Context, g *state.Guest, epoch uint64, saved Saved, options vm.Options) (*state.Machine, error) {
 	if now := g.Now(); !now.Leased() {
 		return nil, ErrUnleased
 	}
 	options.Incoming = true
-	// Until it is claimed it waits for its state and executes nothing.
+	// An unlimited deadline is safe: until it is claimed, QEMU only waits for its state and
+	// executes no guest code.
 	request := r.Request(g, epoch-1, guard.Forever, options)
 	request.Layout.RAMFile = saved.RAM
 	m := &state.Machine{Epoch: epoch}
@@ -54,7 +58,8 @@ func (r *Runner) StartFrom(ctx context.Context, g *state.Guest, epoch uint64, sa
 	return m, nil
 }
 
-// fill begins with Fill. end waits for it, and gives it up before if that is wanted.
+// startFill runs Fill in the background. The returned function waits for Fill, and cancels it first
+// if abort is true.
 func (s *Saved) fill(ctx context.Context) (end func(giveUp bool) error) {
 	if s.Fill == nil {
 		return func(bool) error { return nil }
@@ -75,11 +80,11 @@ func (s *Saved) fill(ctx context.Context) (end func(giveUp bool) error) {
 	}
 }
 
-// Resume loads a state into a QEMU that waits for it, puts it under the lease, and lets
-// it run if it is to.
+// Resume loads saved into a QEMU process that is waiting for incoming state, puts the process under
+// the lease, and continues the guest if it should run.
 func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, epoch uint64, saved Saved) error {
-	// A bridge takes a moment to forward from a port that comes up: it must not cost the
-	// guest's first packets. Nothing answers on it until the guest continues.
+	// Connect first, because a bridge takes a moment to start forwarding on a new port and the
+	// guest's first packets must not be lost. The port stays silent until the guest continues.
 	if err := m.Connect(); err != nil {
 		return err
 	}
@@ -118,14 +123,15 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 	return nil
 }
 
-// silent says that nothing of the guest's is to leave until it is protected.
+// mustBlockOutput reports whether the guest may send no network output until it is protected.
 func silent(g *state.Guest) bool {
 	p := g.Spec().Protection
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// Silence puts a gate before the cards of such a guest, which must not run without. The error
-// is a vm.ErrLacks: it says nothing against the guest's state, which is kept.
+// BlockOutput blocks the guest's NICs if it may send no output until it is protected. Such a guest
+// must not run if BlockOutput fails. The error wraps vm.ErrLacks, so the failure is blamed on the
+// host and the guest's saved state is retained.
 func Silence(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
 	if !silent(g) {
 		return nil

@@ -18,7 +18,7 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// willing is a guard that does what it is told.
+// fakeGuard is a guard that accepts every request.
 type willing struct{ vm.Guard }
 
 func (willing) PID() int                 { return 1 }
@@ -31,8 +31,9 @@ func (willing) Claim(context.Context, uint64, int64) error { return nil }
 func (willing) Renew(context.Context, uint64, int64) error { return nil }
 func (willing) Close() error                               { return nil }
 
-// TestSilentFromTheStart: what a guest sends is held before it goes on, if its user wants it
-// silent until it is protected. If that fails it does not go on, and its state is kept.
+// TestOutputBlockedBeforeResume checks that with degraded=hold the guest's output is blocked before
+// the guest continues. If blocking fails, the guest stays paused and its saved state is not
+// consumed.
 func TestSilentFromTheStart(t *testing.T) {
 	for name, degraded := range map[string]string{"hold": vm.DegradedHold, "run": vm.DegradedRun, "refused": vm.DegradedHold} {
 		t.Run(name, func(t *testing.T) {
@@ -56,7 +57,7 @@ func TestSilentFromTheStart(t *testing.T) {
 				}
 				return nil, err
 			})
-			held := 0 // filters that there were before the guest ran
+			held := 0 // filters added before the guest ran
 			server.Handle("object-add", func(*qmptest.Call) (any, error) {
 				if refused {
 					return nil, errors.New("no such filter")

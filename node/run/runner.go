@@ -13,30 +13,30 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Runner starts the machines of this host.
+// Runner starts QEMU processes on this host.
 type Runner struct {
 	Host     vm.Host
 	Platform vm.Platform
 	Core     state.Teller
 	Journal  *events.Journal
 	Log      *slog.Logger
-	// Cover has the host's watchdog look after a guard until the returned function is
-	// called.
+	// WatchGuard registers a guard with the host's watchdog until the returned function is called.
 	Cover func(guard.Launch) (uncover func())
-	// UsedDisks lists the disk files of all guests here but one.
+	// UsedDisks returns the disk files of all guests on this node except the one with the given
+	// UUID.
 	UsedDisks func(but string) []string
 }
 
-// ErrUnleased is no fault of the guest's.
+// ErrNoLease is returned when a guest is started without a valid lease. It does not count as a
+// failure of the guest.
 var ErrUnleased = errors.New("there is no lease: neither the peer nor the witness has confirmed that this node may run the guest")
 
-// guestScore is what the kernel adds to a guest's part of the host's memory, in
-// thousandths of that, when it looks for a process to end for lack of it. Whatever is
-// not ours goes first. The agent has a score of -800 from its unit: it goes before a
-// guest of its own size, for it comes back within a lease, and no guest notices.
+// guestOOMScoreAdj is the oom_score_adj of a guest. It makes the OOM killer choose processes
+// unrelated to vmctl first. The agent's unit sets -800, so the agent is killed before a guest of
+// the same size: the agent restarts within a lease, and no guest notices.
 const guestScore = -850
 
-// Start runs the guest from its disks, under its present lease.
+// Start boots the guest from its disks under its current lease.
 func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, options vm.Options) (*state.Machine, error) {
 	s := g.Now()
 	if !s.Leased() {
@@ -75,7 +75,7 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 	return m, nil
 }
 
-// Request describes a start. deadline is that of the lease, CLOCK_BOOTTIME.
+// Request builds the start request for a guest. deadline is the lease deadline in CLOCK_BOOTTIME.
 func (r *Runner) Request(g *state.Guest, epoch uint64, deadline int64, options vm.Options) vm.Request {
 	return vm.Request{
 		Spec: g.Spec(), Layout: g.Placed(), Host: r.Host, Options: options,
@@ -84,21 +84,23 @@ func (r *Runner) Request(g *state.Guest, epoch uint64, deadline int64, options v
 	}
 }
 
-// ExportSocket is where QEMU serves the disks for a comparison.
+// ExportSocket returns the path of the NBD socket on which QEMU exports the disks for comparison
+// with the replica.
 func ExportSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "nbd.sock") }
 
-// MirrorSocket is where the agent takes what QEMU writes to the disks.
+// MirrorSocket returns the path of the socket on which the agent receives QEMU's mirrored disk
+// writes.
 func MirrorSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "mirror.sock") }
 
-// IntentSocket is where the agent serves the activity log.
+// IntentSocket returns the path of the socket on which the agent serves the activity log.
 func IntentSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "intent.sock") }
 
-// MapFile says which chunks of the disks may differ from the replica. It is of no
-// use after a boot, or to another QEMU.
+// DirtyMapFile returns the path of the file that lists the disk chunks that may differ from the
+// replica. The file is valid only for the current QEMU process and host boot.
 func MapFile(l vm.Layout) string { return filepath.Join(l.Runtime, "dirty.map") }
 
-// Sweep removes what an ended guest left outside its own directory: what is QEMU's,
-// and what a killed agent had made for it.
+// Sweep removes what an exited guest left outside its own directory: QEMU's resources, and those
+// that a killed agent created for it.
 func (r *Runner) Sweep(g *state.Guest) {
 	r.Forget(g)
 	vm.Sweep()
@@ -107,7 +109,8 @@ func (r *Runner) Sweep(g *state.Guest) {
 	}
 }
 
-// Forget removes what no other QEMU of the guest may find. The next start sees to the rest.
+// RemoveReplicationFiles removes the sockets and the dirty map, which the guest's next QEMU process
+// must not find. The next start cleans up everything else.
 func (r *Runner) Forget(g *state.Guest) {
 	var err error
 	for _, path := range []string{ExportSocket(g.Layout), MirrorSocket(g.Layout), IntentSocket(g.Layout), MapFile(g.Layout)} {

@@ -8,17 +8,17 @@ import (
 	"vmctl/vm/qga"
 )
 
-// addressesEvery is how often a guest's agent is asked for addresses that are known.
+// addressRefreshInterval is how often known addresses are refreshed from the guest agent.
 const addressesEvery = time.Minute
 
-// Addresses are what the agent in a guest says of its network cards.
+// Addresses caches the guest's NICs and their addresses, as reported by the guest agent.
 type Addresses struct {
 	mu    sync.Mutex
 	cards []qga.Card
 	asked time.Time
 }
 
-// Ask asks the agent, unless it has just said.
+// Refresh queries the guest agent, unless a recent result is cached.
 func (a *Addresses) Ask(ctx context.Context, client *qga.Client) {
 	a.mu.Lock()
 	known := len(a.cards) > 0 && time.Since(a.asked) < addressesEvery
@@ -28,14 +28,14 @@ func (a *Addresses) Ask(ctx context.Context, client *qga.Client) {
 	}
 	cards, err := client.Cards(ctx)
 	if err != nil {
-		return // it may not know the question
+		return // the guest agent may not support the command
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.cards, a.asked = cards, time.Now()
 }
 
-// Known is what the agent said last.
+// NICs returns the last result reported by the guest agent.
 func (a *Addresses) Known() []qga.Card {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"vmctl/node/state/statetest"
 )
 
-// teller is a lease core that answers a word about the replica as it is told to.
+// fakeCore is a lease core that passes replica state requests to a function.
 type teller func(ha.ReplicaState)
 
 func (c teller) Tell(e ha.Event) {
@@ -19,8 +19,8 @@ func (c teller) Tell(e ha.Event) {
 	}
 }
 
-// TestAttachedIsHeard: a replica counts for people only when the peer knows, which would be
-// asked if this node were lost. One that does not hear of it protects nobody.
+// TestAttachWaitsForPeer checks that Attach succeeds only once the peer knows that its replica is
+// in sync. A peer that does not know would not take over, so the guest would be unprotected.
 func TestAttachedIsHeard(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, began := statetest.New(t, "a"), time.Now()
@@ -36,8 +36,8 @@ func TestAttachedIsHeard(t *testing.T) {
 	})
 }
 
-// TestOutdatedMeanwhile: a replica that lacks writes again before the peer has heard that it
-// counts does not.
+// TestOutdatedDuringAttach checks that Attach fails if the replica becomes outdated before the peer
+// has confirmed.
 func TestOutdatedMeanwhile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := statetest.New(t, "a")
@@ -47,8 +47,9 @@ func TestOutdatedMeanwhile(t *testing.T) {
 	})
 }
 
-// TestLateAnswer: the answer to an earlier word says nothing about the last one. A guest that
-// took it for its own would write past a replica that counts.
+// TestLateAnswer checks that the answer to an earlier request is not taken as the answer to the
+// latest one. Otherwise the guest could make unreplicated writes while the replica is eligible for
+// failover.
 func TestLateAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, told := statetest.New(t, "a"), []bool(nil)
@@ -61,7 +62,7 @@ func TestLateAnswer(t *testing.T) {
 		g.Doubt(silent)
 		go func() { _ = g.Attach(t.Context(), silent) }()
 		synctest.Wait()
-		g.ReplicaDecided(1, false) // what Doubt had asked for
+		g.ReplicaDecided(1, false) // the late answer to DetachAsync
 		g.Note(func(s *state.State) {
 			if s.Detached {
 				t.Error("the replica is taken for outdated, and counts")

@@ -9,18 +9,18 @@ import (
 	"vmctl/ha"
 )
 
-// What the lease core decides is left here, and the guest's goroutine sees to it:
-// nothing here may wait.
+// The methods that receive the lease core's decisions only record them, and must not block. The
+// guest's goroutine acts on them.
 
-// Place sets who owns the guest, unless a later epoch is known. What belonged to an
-// earlier epoch ends.
+// SetOwner sets the guest's owner and epoch, unless a later epoch is already known. It resets the
+// lease, the planned start and the replica status of the previous epoch.
 func (g *Guest) Place(owner ha.NodeID, epoch uint64) {
 	known := func(s *State) bool { return s.Owner == owner && s.Epoch == epoch || epoch < s.Epoch }
 	if now := g.Now(); known(&now) {
 		return
 	}
 	g.Change(func(s *State) {
-		if known(s) { // by now
+		if known(s) { // check again under the lock
 			return
 		}
 		s.Owner, s.Epoch, s.Deadline, s.Plan = owner, epoch, 0, nil
@@ -28,9 +28,10 @@ func (g *Guest) Place(owner ha.NodeID, epoch uint64) {
 	})
 }
 
-// Renew takes a lease. The guard gets it from the machine's own goroutine.
+// Renew records a new lease deadline. The machine's lease goroutine forwards the deadline to the
+// guard.
 func (g *Guest) Renew(a ha.Renew) {
-	// Nobody waits for the extension of a stopped guest's lease, so it wakes nobody.
+	// Nothing waits for the renewal of a stopped guest's lease, so do not wake any waiters.
 	extended := false
 	g.Note(func(s *State) {
 		if extended = s.Dormant() && s.Leased() && s.Epoch == a.Epoch && a.Arm == 0; extended {
@@ -51,7 +52,8 @@ func (g *Guest) Renew(a ha.Renew) {
 	})
 }
 
-// TakeOver makes this node the owner of a guest of which it has the replica.
+// TakeOver makes this node the owner of a guest whose replica it holds, and marks the failover as
+// pending.
 func (g *Guest) TakeOver(a ha.TakeOver) {
 	g.Change(func(s *State) {
 		s.Owner, s.Epoch, s.Deadline = s.self, a.Epoch, int64(a.Deadline)
@@ -60,7 +62,7 @@ func (g *Guest) TakeOver(a ha.TakeOver) {
 	})
 }
 
-// Yield kills the guest here at once: it is another node's.
+// Yield kills the guest immediately and records that another node owns it.
 func (g *Guest) Yield(a ha.Yield) {
 	if m := g.Now().Machine; m != nil {
 		_ = m.Guard().KillNow()
@@ -71,25 +73,26 @@ func (g *Guest) Yield(a ha.Yield) {
 	})
 }
 
-// ReplicaDecided notes whether the replica counts, durably. An answer to an earlier word
-// than the last is none: whoever took it for one would let the guest write past a replica
-// that counts.
+// ConfirmReplicaState records the lease core's confirmation that the replica is durably attached or
+// outdated. A confirmation that does not match the latest request is ignored. Accepting it could
+// let the guest make unreplicated writes while the replica is still eligible for failover.
 func (g *Guest) ReplicaDecided(epoch uint64, attached bool) {
 	g.Change(func(s *State) {
 		if s.Epoch != epoch || s.counts != attached {
 			return
 		}
 		s.Attached, s.Detached = attached, !attached
-		if !attached && s.Phase == Synced { // whatever the link still waits for
+		if !attached && s.Phase == Synced { // even if replication is still waiting for an acknowledgement
 			s.Phase, s.Reason = Outdated, "the peer did not acknowledge in time"
 		}
 	})
 }
 
-// Teller hands the lease core an event.
+// EventSink accepts events for the lease core.
 type Teller interface{ Tell(ha.Event) }
 
-// tell gives the lease core a new word about the replica; the answer to it is yet to come.
+// requestReplicaState tells the lease core whether the replica is in sync. The answer arrives later
+// through ConfirmReplicaState.
 func (g *Guest) tell(core Teller, counts bool) (epoch uint64) {
 	g.Note(func(s *State) {
 		epoch, s.counts = s.Epoch, counts
@@ -99,10 +102,10 @@ func (g *Guest) tell(core Teller, counts bool) (epoch uint64) {
 	return epoch
 }
 
-// Doubt has nobody count on the peer's replica, without waiting until all have heard.
+// DetachAsync marks the peer's replica outdated without waiting for confirmation.
 func (g *Guest) Doubt(core Teller) { g.tell(core, false) }
 
-// Detach makes the peer's replica durably outdated.
+// Detach marks the peer's replica outdated and waits until that is durable.
 func (g *Guest) Detach(ctx context.Context, core Teller) error {
 	if g.Now().Detached {
 		return nil
@@ -114,11 +117,11 @@ func (g *Guest) Detach(ctx context.Context, core Teller) error {
 	return nil
 }
 
-// heardWithin is how long the peer may take to store that its replica counts.
+// attachTimeout is how long the peer may take to store that its replica is in sync.
 const heardWithin = 10 * time.Second
 
-// Attach makes the peer's replica count. If this node is lost right afterwards, the peer takes
-// the guest over.
+// Attach marks the peer's replica in sync and waits until the peer knows. If this node fails any
+// time after Attach succeeds, the peer takes the guest over.
 func (g *Guest) Attach(ctx context.Context, core Teller) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, heardWithin, errors.New("its heartbeats do not say so"))
 	defer cancel()
@@ -133,7 +136,7 @@ func (g *Guest) Attach(ctx context.Context, core Teller) error {
 	return nil
 }
 
-// Armed notes that a lease that was to be armed first is.
+// ClearArm records that the arm request with the given number has been fulfilled.
 func (g *Guest) Armed(arm uint64) {
 	g.Note(func(s *State) {
 		if s.Arm == arm {

@@ -1,9 +1,9 @@
-// Package state is what this node knows of one guest: the record that both nodes
-// share, what the files here are, what the lease core decided, and what runs here.
+// Package state holds what this node knows about one guest: the record that both nodes share, the
+// state of the local files, the lease core's decisions, and the running QEMU process.
 //
-// It decides nothing and touches no guest. Whoever waits for a change is woken.
+// The package makes no decisions. It stores changes and wakes the goroutines that wait for them.
 //
 // Invariants:
-//   - one lock guards all of it, and nobody waits for anything while holding it;
-//   - a record is durable before it is seen.
+//   - One lock guards the whole state, and no code blocks while holding it.
+//   - A record is durable before it becomes visible.
 package state

@@ -13,36 +13,36 @@ import (
 	"vmctl/vm"
 )
 
-// Guest holds the state of one guest. Safe for concurrent use.
+// Guest holds the state of one guest. It is safe for concurrent use.
 type Guest struct {
-	ID     string // uuid
+	ID     string // UUID
 	Layout vm.Layout
 	Log    *slog.Logger
 
 	host    Host
 	told    func(*State)
-	storing sync.Mutex // held while a record of the guest is changed
+	storing sync.Mutex // serializes writes of the guest's stored records
 
 	// Ledger returns the metadata of this node's copy of the disks. The first call loads it.
 	Ledger func() *ledger.Ledger
 
 	mu      sync.Mutex
-	changed chan struct{} // closed and made anew with every change
+	changed chan struct{} // closed and replaced on every Update
 	state   State
 }
 
-// Host is the node that a guest is seen from.
+// Host holds the node-level dependencies of a Guest.
 type Host struct {
 	Name   string
 	Layout func(id string) vm.Layout
 	DB     *store.DB
 	Log    *slog.Logger
-	// Written is called when a record was changed that the peer is to know.
+	// OnRecordWritten is called after a change of a guest record that the peer needs to learn.
 	Written func()
 }
 
-// New is a guest of which this is on record. told is told of every change in order,
-// under the lock: it must not wait, nor ask the guest for anything.
+// New returns a Guest with the given stored state. onChange is called for every Update, in order
+// and under the lock, so it must not block or call methods of the Guest.
 func New(host Host, id string, record records.Guest, place records.Place, told func(*State)) *Guest {
 	g := &Guest{
 		ID: id, Layout: host.Layout(id), Log: host.Log.With("vm", record.Spec.Name), host: host, told: told, changed: make(chan struct{}),
@@ -52,14 +52,14 @@ func New(host Host, id string, record records.Guest, place records.Place, told f
 	return g
 }
 
-// Now is the state at present.
+// State returns a copy of the current state.
 func (g *Guest) Now() State {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.state
 }
 
-// Change changes the state, and wakes everybody who waits for it.
+// Update applies change under the lock and wakes all waiters.
 func (g *Guest) Change(change func(*State)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -69,21 +69,22 @@ func (g *Guest) Change(change func(*State)) {
 	g.changed = make(chan struct{})
 }
 
-// Note changes what nobody waits for.
+// UpdateQuietly applies change under the lock without waking waiters or calling onChange. Use it
+// only for changes that nothing waits for.
 func (g *Guest) Note(change func(*State)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change(&g.state)
 }
 
-// Watch is the state at present, and a channel that is closed when it changes.
+// Watch returns the current state and a channel that is closed on the next Update.
 func (g *Guest) Watch() (State, <-chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.state, g.changed
 }
 
-// Await waits until test is true, or until ctx ends. test is called under the lock.
+// Await waits until test returns true or ctx is done. test is called under the lock.
 func (g *Guest) Await(ctx context.Context, test func(*State) bool) error {
 	for {
 		g.mu.Lock()
@@ -100,31 +101,32 @@ func (g *Guest) Await(ctx context.Context, test func(*State) bool) error {
 	}
 }
 
-// Name is what its user calls the guest.
+// Name returns the guest's name.
 func (g *Guest) Name() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.state.Record.Spec.Name
 }
 
-// Spec is what its user asked for.
+// Spec returns the guest's current spec.
 func (g *Guest) Spec() vm.Spec {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.state.Record.Spec
 }
 
-// Placed is the layout with the disks that were moved.
+// DiskLayout returns the guest's layout, including the paths of relocated disks.
 func (g *Guest) Placed() vm.Layout {
 	layout := g.Layout
 	layout.Moved = g.Now().Place.Files()
 	return layout
 }
 
-// Disk is where a disk of the guest is on this host.
+// Disk returns the file that backs disk d on this host.
 func (g *Guest) Disk(d vm.Disk) vm.DiskFile { return g.Placed().Disk(d, g.Now().Place.Replica) }
 
-// Learn takes over a record that is stored, if it is newer: it may come late.
+// MergeRecord applies an already stored record if it is newer than the current one. Records may
+// arrive out of order.
 func (g *Guest) Learn(record records.Guest) {
 	g.Change(func(s *State) {
 		if !record.NewerThan(s.Record) {
@@ -135,8 +137,9 @@ func (g *Guest) Learn(record records.Guest) {
 	})
 }
 
-// Write changes the record, durably, and has the peer told. What the peer wrote is
-// stored before it is learned, and is not lost in between.
+// UpdateRecord durably changes the guest record and notifies the peer. It starts from the stored
+// record if that is newer, because a record from the peer is stored before it is merged and must
+// not be lost in between.
 func (g *Guest) Write(change func(*records.Guest)) error {
 	g.storing.Lock()
 	defer g.storing.Unlock()
@@ -166,13 +169,13 @@ func (g *Guest) Write(change func(*records.Guest)) error {
 	return nil
 }
 
-// WritePlace changes what this node knows of the files here, durably.
+// UpdateLocal durably changes the guest's node-local state.
 func (g *Guest) WritePlace(change func(*records.Place)) error {
 	return g.WritePlaceIf(func(State) error { return nil }, change)
 }
 
-// WritePlaceIf does so if allowed has no objection. Neither the record nor the place
-// changes in between.
+// UpdateLocalIf is like UpdateLocal, but first calls allowed and returns its error, if any. No
+// other write of the record or the local state can happen between the check and the update.
 func (g *Guest) WritePlaceIf(allowed func(State) error, change func(*records.Place)) error {
 	g.storing.Lock()
 	defer g.storing.Unlock()
@@ -193,8 +196,8 @@ func (g *Guest) WritePlaceIf(allowed func(State) error, change func(*records.Pla
 	return nil
 }
 
-// EndedWhole says whether another node took the guest over from an epoch with every
-// acknowledged write. If that is not known, it did not.
+// EndedInSync reports whether the node that took the guest over after epoch had every acknowledged
+// write. It returns false if that is unknown.
 func (g *Guest) EndedWhole(epoch uint64) bool {
 	whole := false
 	_ = g.host.DB.View(func(tx *store.Tx) error {
@@ -205,32 +208,32 @@ func (g *Guest) EndedWhole(epoch uint64) bool {
 	return whole
 }
 
-// Hold calls do while nobody changes what is stored of the guest.
+// WithStoreLock calls do while writes of the guest's record and local state are blocked.
 func (g *Guest) Hold(do func(State) error) error {
 	g.storing.Lock()
 	defer g.storing.Unlock()
 	return do(g.Now())
 }
 
-// OwnerName is the node that owns the guest, for people.
+// OwnerName returns the name of the guest's owner for display.
 func (g *Guest) OwnerName() string {
 	now := g.Now()
 	return now.OwnerName()
 }
 
-// IsMine says whether this node owns the guest.
+// IsOwner reports whether this node owns the guest.
 func (g *Guest) IsMine() bool {
 	now := g.Now()
 	return now.Mine()
 }
 
-// IsWanted says whether the guest is to run.
+// ShouldRun reports whether the guest's desired state is running.
 func (g *Guest) IsWanted() bool {
 	now := g.Now()
 	return now.Wanted()
 }
 
-// IsRunning says whether there is a QEMU of the guest here.
+// IsRunning reports whether the guest has a QEMU process on this node.
 func (g *Guest) IsRunning() bool {
 	now := g.Now()
 	return now.Running()

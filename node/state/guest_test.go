@@ -13,9 +13,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestWriteKeepsWhatThePeerWrote: of a record that the peer wrote in the same moment
-// nothing is lost, whether it is stored already or learned too, and the newest one is
-// what is seen.
+// TestUpdateRecordKeepsPeerChanges checks that a concurrent write by the peer is not lost, whether
+// it has only been stored or also merged, and that the newest record is the visible one.
 func TestWriteKeepsWhatThePeerWrote(t *testing.T) {
 	t.Parallel()
 	for name, learn := range map[string]func(*statetest.Guest, records.Guest){
@@ -54,14 +53,13 @@ func TestWriteKeepsWhatThePeerWrote(t *testing.T) {
 	}
 }
 
-// TestLatestOwnerStands: who hears late of an owner before this one does not put him
-// back.
+// TestLatestOwnerWins checks that late news of an earlier owner does not replace the current owner.
 func TestLatestOwnerStands(t *testing.T) {
 	t.Parallel()
 	g := statetest.New(t, "b")
 	for epoch := uint64(2); epoch < 2000; epoch += 2 {
 		var late sync.WaitGroup
-		g.Note(func(*state.State) { // all wait for the lock
+		g.Note(func(*state.State) { // hold the lock so that all goroutines queue up
 			for range 4 {
 				late.Go(func() { g.Place("b", epoch) })
 			}
@@ -75,8 +73,8 @@ func TestLatestOwnerStands(t *testing.T) {
 	}
 }
 
-// TestLevel: a guest that was moved here without protection gets none while its move is
-// being ended. One that an earlier agent may have protected is still protected.
+// TestProtectionLevel checks that an unprotected guest stays unprotected while its migration to
+// this node is finalized, unless a previous agent may have been protecting it.
 func TestLevel(t *testing.T) {
 	g := statetest.New(t, "a")
 	for _, test := range []struct {

@@ -8,21 +8,21 @@ import (
 	"vmctl/vm/qga"
 )
 
-// Memory is asked for so often, and what was said counts for so long.
+// Memory usage is polled every memoryPollInterval, and a result stays valid for maxMemoryAge.
 const (
 	memoryEvery = 30 * time.Second
 	memoryCount = 2 * time.Minute
 )
 
-// Inside is what the agent in a guest says of the guest's memory.
+// MemoryUsage caches the guest's memory usage, as reported by the guest agent.
 type Inside struct {
 	mu    sync.Mutex
 	used  float64
-	said  time.Time // zero: never
+	said  time.Time // time of the last result; zero if none
 	asked time.Time
 }
 
-// Ask asks the agent, unless it was just asked.
+// Refresh queries the guest agent, unless it was queried recently.
 func (i *Inside) Ask(ctx context.Context, client *qga.Client) {
 	now := time.Now()
 	i.mu.Lock()
@@ -36,14 +36,15 @@ func (i *Inside) Ask(ctx context.Context, client *qga.Client) {
 	}
 	used, err := client.MemoryUsed(ctx)
 	if err != nil {
-		return // some agents may not read files, and some guests have other ones
+		return // the guest agent may forbid file reads, or the guest OS lacks the file
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.used, i.said = used, time.Now()
 }
 
-// MemoryUsed is the part of its memory that the guest uses; nil: it is not known.
+// UsedFraction returns the fraction of its memory that the guest uses, or nil if there is no recent
+// result.
 func (i *Inside) MemoryUsed() *float64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -8,22 +8,24 @@ import (
 )
 
 const (
-	// disksFor is how long what QEMU has said of its disks is good for a scrape: at Prometheus' usual 15 s it is
-	// asked each time. That long it is also taken not to hang.
+	// diskStatsTTL is how long cached disk statistics are served. It is just below the usual
+	// Prometheus scrape interval of 15 s, so that each such scrape queries QEMU. QEMU is assumed to
+	// be responsive for the same time.
 	disksFor = 14 * time.Second
-	// runsFor bounds how long a change could go unseen whose event was missed.
+	// runStateTTL limits how long a run state change stays unnoticed if its event was missed.
 	runsFor = time.Minute
 )
 
-// Lately is what was heard of a QEMU, which spares asking it and its guard for every scrape.
+// StatusCache caches QEMU's recent answers, so that not every metrics scrape has to query QEMU and
+// its guard.
 type Lately struct {
 	mu            sync.Mutex
 	disks         *vm.UsageDisks
 	runs, changed time.Time
 }
 
-// Answered notes what QEMU has said of its disks; nil: it does not answer. An older answer does not
-// replace a newer one: a counter that falls is taken to have begun anew.
+// SetDisks stores QEMU's disk statistics. nil means that QEMU did not answer. An older result never
+// replaces a newer one, because a decreasing counter would look like a counter reset.
 func (l *Lately) Answered(disks *vm.UsageDisks) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -32,7 +34,7 @@ func (l *Lately) Answered(disks *vm.UsageDisks) {
 	}
 }
 
-// Disks is that; nil: QEMU has to be asked.
+// Disks returns the cached disk statistics, or nil if QEMU must be queried.
 func (l *Lately) Disks(now time.Time) *vm.UsageDisks {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -42,10 +44,10 @@ func (l *Lately) Disks(now time.Time) *vm.UsageDisks {
 	return l.disks
 }
 
-// Ran notes that the guest ran when QEMU was asked then.
+// MarkRunning records that a query sent at the given time found the guest running.
 func (l *Lately) Ran(asked time.Time) { l.note(&l.runs, asked) }
 
-// Changed notes that the guest does something else.
+// MarkChanged records that the guest's run state may have changed.
 func (l *Lately) Changed(now time.Time) { l.note(&l.changed, now) }
 
 func (l *Lately) note(what *time.Time, at time.Time) {
@@ -54,7 +56,8 @@ func (l *Lately) note(what *time.Time, at time.Time) {
 	*what = at
 }
 
-// Runs says whether the guest is known to run; false: it has to be asked.
+// IsRunning reports whether the guest is known to be running. If it returns false, QEMU must be
+// queried.
 func (l *Lately) Runs(now time.Time) bool {
 	answers := l.Disks(now) != nil
 	l.mu.Lock()

@@ -7,7 +7,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestLately: a guest is taken to run only while its QEMU answers and has told of no change.
+// TestStatusCache checks that a guest counts as running only while QEMU answers and has reported no
+// change.
 func TestLately(t *testing.T) {
 	at := func(seconds int) time.Time { return time.Unix(int64(1000+seconds), 0) }
 	var l Lately

@@ -13,7 +13,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// openLedger loads the ledger as the previous agent has left it, together with that place.
+// openLedger loads the ledger that the previous agent left. local must be the local state from the
+// same time.
 func (g *Guest) openLedger(place records.Place) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
 		Dir: g.Layout.State, LogName: filepath.Base(g.Layout.ActivityLog()), Guest: g.ID, Log: g.Log,
@@ -21,7 +22,7 @@ func (g *Guest) openLedger(place records.Place) *ledger.Ledger {
 	})
 }
 
-// diskPath returns the image of a disk, which the spec here may not have yet.
+// diskPath returns the image path of the named disk, which may not be in this node's spec yet.
 func (g *Guest) diskPath(name string) string {
 	for _, d := range g.Spec().Disks {
 		if d.Name == name {
@@ -31,18 +32,20 @@ func (g *Guest) diskPath(name string) string {
 	return g.Disk(vm.Disk{Name: name}).Path
 }
 
-// otherFiles returns the files that the image of a disk names. Only a path= disk may name any.
+// referencedFiles returns the data files and backing files that a disk's image refers to. Only a
+// path= disk may have any.
 func (g *Guest) otherFiles(name string) (data, backing []string) {
 	for _, d := range g.Spec().Disks {
 		if file := g.Disk(d); d.Name == name && file.Path == d.Path {
-			needs, _ := disk.NeedsOf(file.Path, file.Format, nil) // a start refuses such a disk
+			needs, _ := disk.NeedsOf(file.Path, file.Format, nil) // on error the guest would not start anyway
 			return needs.Data, needs.Bases
 		}
 	}
 	return nil, nil
 }
 
-// Stamp returns a string that changes with each change of a disk's files, or "" if there is none.
+// Stamp returns a string that changes whenever one of the disk's files changes, or "" if a file has
+// no stamp.
 func (g *Guest) Stamp(d vm.Disk) string {
 	data, backing := g.otherFiles(d.Name)
 	var stamps []string

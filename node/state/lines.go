@@ -12,14 +12,16 @@ import (
 	"vmctl/vm"
 )
 
-// ErrTaken says that somebody else has the guest's serial line.
+// ErrSerialInUse is returned when another client is connected to the guest's serial console.
 var ErrTaken = errors.New("somebody else has its serial line")
 
-// lineWait is how long that one may take to let go, as when a page is loaded anew.
+// serialWaitTimeout is how long to wait for the previous client to disconnect, as during a browser
+// reload.
 const lineWait = 2 * time.Second
 
-// Serial opens the machine's serial line, for one at a time: QEMU would take a second one, tell it nothing, and
-// give the guest its keys when the first has left.
+// Serial connects to the machine's serial console. Only one client is allowed at a time: QEMU would
+// accept a second connection, send it no output, and deliver its input to the guest after the first
+// client disconnects.
 func (m *Machine) Serial(ctx context.Context, socket string) (io.ReadWriteCloser, error) {
 	for end := time.Now().Add(lineWait); !m.serial.CompareAndSwap(false, true); task.Pause(ctx, lineWait/100) {
 		if time.Now().After(end) || ctx.Err() != nil {
@@ -44,7 +46,7 @@ func (l line) Close() error {
 	return l.UnixConn.Close()
 }
 
-// Screen opens the machine's screen, which speaks VNC.
+// Screen connects to the machine's VNC display.
 func (m *Machine) Screen(ctx context.Context, socket string) (io.ReadWriteCloser, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if err != nil {

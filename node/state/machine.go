@@ -10,38 +10,38 @@ import (
 	"vmctl/vm/network"
 )
 
-// Machine is the QEMU that runs the guest here, and under which epoch.
+// Machine is the QEMU process that runs the guest on this node, with the epoch in which it runs.
 type Machine struct {
 	*vm.Machine
 	Epoch    uint64
-	Adopted  bool           // it ran before this agent
-	Clock    *clock.Keeper  // nil: the guest has no port for an agent
-	Release  func()         // ends what keeps its lease; nil: nothing does
-	Memory   *postcopy.Pull // on its way here; nil: all of it was here from the start
-	Restored bool           // it was resumed from a snapshot
-	Captured time.Time      // when the clock in the state that it was resumed from was right; zero: it was not resumed
-	Silent   time.Time      // since when it has shown no sign of life; of whoever ended it for that
-	Lost     error          // why the rest of that will never come; of whoever ended it for that
+	Adopted  bool           // started by a previous agent
+	Clock    *clock.Keeper  // nil if the guest has no guest agent port
+	Release  func()         // stops lease forwarding to the guard; may be nil
+	Memory   *postcopy.Pull // post-copy transfer; nil if all memory was present at the start
+	Restored bool           // resumed from a snapshot
+	Captured time.Time      // when the clock of the resumed state was last correct; zero if not resumed
+	Silent   time.Time      // last sign of life; set only when the guest is stopped as hung
+	Lost     error          // why post-copy failed; set only when the guest is killed for that
 
-	Addresses Addresses // as its agent says
-	Inside    Inside    // the same
+	Addresses Addresses // reported by the guest agent
+	Inside    Inside    // reported by the guest agent
 	Lately    Lately
-	// Open are the connections that the guest had at the checkpoint from which it was
-	// resumed, as far as they are known; nil: it was not resumed.
+	// ResumedConnections holds the TCP connections known to be open at the checkpoint from which
+	// the guest was resumed. It is nil if the guest was not resumed.
 	Open        []byte
-	Held        bool                          // nobody has heard of what it did after that checkpoint
-	Connections atomic.Pointer[network.Watch] // nil before it is attended
-	// Gate has been before its cards since before it went on; nil: there was none, or whoever
-	// holds its output has it.
+	Held        bool                          // no output after that checkpoint was released
+	Connections atomic.Pointer[network.Watch] // nil until the guest is supervised
+	// Gate has blocked the guest's network output since before the guest started running. It is nil
+	// if there was no gate, or if output buffering has taken it over.
 	Gate *vm.Gate
 
-	serial atomic.Bool // somebody has that line
+	serial atomic.Bool // a client is connected to the serial console
 }
 
-// KillNow ends QEMU by its pidfd, without waiting for anybody.
+// KillNow kills QEMU through its pidfd without waiting.
 func (m *Machine) KillNow() { _ = m.Guard().KillNow() }
 
-// Close lets go of the connections. The guest runs on.
+// Close releases the agent's connections to the machine. The guest keeps running.
 func (m *Machine) Close() {
 	if m.Memory != nil {
 		m.Memory.Close()
@@ -56,12 +56,13 @@ func (m *Machine) Close() {
 	_ = m.Guard().Close()
 }
 
-// Pluggable is the guest's machine for a change of its hardware.
+// Pluggable returns the machine prepared for hot-plugging devices.
 func (g *Guest) Pluggable(m *Machine) vm.PlugMachine {
 	return vm.PlugMachine{Machine: m.Machine, Placed: g.Placed(), Replica: g.Now().Place.Replica}
 }
 
-// LostTime returns what the guest's clock has lost and not regained, with a pause that still lasts.
+// LostTime returns the time that the guest's clock has lost and not regained, including a pause in
+// progress.
 func (m *Machine) LostTime() time.Duration {
 	if m.Clock == nil {
 		return 0

@@ -12,7 +12,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Phase is where the replica on the peer stands, in the words of the API.
+// Phase is the replication state of the peer's replica, as shown in the API.
 type Phase string
 
 // Values of Phase.
@@ -24,84 +24,85 @@ const (
 	Synced       Phase = "synced"
 )
 
-// State is a guest at one moment. It is a copy: nothing in it may be changed.
+// State is a copy of a guest's state at one moment. Data that it points to is shared and must not
+// be modified.
 type State struct {
 	Record records.Guest
 	Place  records.Place
 
-	// What the lease core decided.
+	// Decisions of the lease core.
 	Owner    ha.NodeID
 	Epoch    uint64
-	Deadline int64 // CLOCK_BOOTTIME of the lease; 0: none yet
+	Deadline int64 // lease expiry in CLOCK_BOOTTIME; 0 if there is no lease yet
 	Arm      uint64
-	Taking   *ha.TakeOver // to be resumed here
+	Taking   *ha.TakeOver // pending failover to this node
 	Detached bool         // the replica is durably outdated
-	Attached bool         // the replica counts, and the peer knows
-	counts   bool         // what the lease core was told last of the replica
-	Settled  uint64       // how often a change of the record became known to a second voter
+	Attached bool         // the replica is eligible for failover, and the peer knows
+	counts   bool         // the replica state last sent to the lease core
+	Settled  uint64       // counts lease record changes acknowledged by a second voter
 	Verdict  ha.Note
 
-	// What the planner of starts decided.
-	Plan *scheduler.Start // allowed, not begun yet
+	// Decisions of the start planner.
+	Plan *scheduler.Start // a permitted start that has not begun
 
-	// What is here.
-	Machine   *Machine              // nil: no QEMU
-	Protector *checkpoint.Protector // of that machine; nil: it is not protected at present
-	Replica   *checkpoint.Replica   // open here, of another node's guest; nil: none is
-	Known     bool                  // it is known what an earlier agent left running
-	Starting  bool                  // an attempt to start it is under way
-	Ending    bool                  // QEMU is gone, and what follows is being decided
-	Gone      bool                  // removed
-	Left      bool                  // gone, because this node left the cluster: its files stay
-	Handing   bool                  // it is shut down here to be booted on the peer
-	Copying   bool                  // it is off, and its disks are copied to the peer: it is not started
-	Failure   string                // why it does not run although it should
+	// Runtime state on this node.
+	Machine   *Machine              // nil if QEMU is not running
+	Protector *checkpoint.Protector // replicates Machine; nil while it is unprotected
+	Replica   *checkpoint.Replica   // the open replica of a peer's guest, or nil
+	Known     bool                  // the check for a previous agent's process is done
+	Starting  bool                  // a start attempt is in progress
+	Ending    bool                  // QEMU has exited, and the exit is being handled
+	Gone      bool                  // the guest was removed
+	Left      bool                  // removed because this node left the cluster; files stay
+	Handing   bool                  // stopped for a switchover, restore or node shutdown; no restart policy
+	Copying   bool                  // disks are being copied to the peer; blocks starts
+	Failure   string                // why the guest is not running although it should
 	Restarts  []time.Time
-	Hold      time.Time // no restart before
-	Alarm     string    // one that stands, for people
-	Filled    float64   // part of its disks that has come from a backup, while it does
+	Hold      time.Time // the guest is not started before this time
+	Alarm     string    // text of an active alarm about the guest
+	Filled    float64   // fraction of the disks streamed so far in an instant restore
 
-	// As owner.
-	Phase     Phase             // of the replica on the peer
-	Reason    string            // for it
-	Failing   string            // why the replica does not become whole, however often that is tried; empty: it does
-	Differs   bool              // the replica counted and was found to differ; until it is repaired
-	Verifying *api.Verification // under way; nil: none is
+	// State in the owner role.
+	Phase     Phase             // of the peer's replica
+	Reason    string            // explains Phase
+	Failing   string            // why resync keeps failing; empty otherwise
+	Differs   bool              // an in-sync replica was found to differ; set until repaired
+	Verifying *api.Verification // the verification in progress, or nil
 	Trial     api.Trial
-	Trying    bool             // what it sends is held for a while, to see what that costs
-	Pace      *checkpoint.Pace // of a guest that is about to be moved; nil: it is not
+	Trying    bool             // output is buffered temporarily to measure the overhead
+	Pace      *checkpoint.Pace // set while the guest is about to be migrated
 
-	// As peer.
+	// State in the peer role.
 	Sequence uint64           // of the replica's newest checkpoint
-	Image    int64            // bytes that the replica's memory takes here
-	Bare     bool             // the replica has lost its memory with a boot of this host: the guest can only be booted
-	Standby  records.Standby  // that waits here
-	Fallback records.Fallback // what the replica here could go back to
-	Lacks    string           // what this host lacks to run the guest; empty: nothing
+	Image    int64            // bytes that the replica's memory image occupies
+	Bare     bool             // a host reboot lost the replica's memory; the guest can only boot
+	Standby  records.Standby  // the standby QEMU process on this node
+	Fallback records.Fallback // the earlier state that the replica could roll back to
+	Lacks    string           // what this host is missing to run the guest; empty if nothing
 
 	self ha.NodeID
 }
 
-// Mine says whether this node owns the guest.
+// IsOwner reports whether this node owns the guest.
 func (s *State) Mine() bool { return s.Owner == s.self }
 
-// Leased says whether the guest may run here now.
+// HasLease reports whether this node owns the guest and holds an unexpired lease.
 func (s *State) Leased() bool { return s.Deadline > guard.Now() && s.Mine() }
 
-// Running says whether there is a QEMU of the guest here.
+// IsRunning reports whether the guest has a QEMU process on this node.
 func (s *State) Running() bool { return s.Machine != nil }
 
-// Rising says whether the guest may be about to run: it is being started, or it is
-// not known yet what an earlier agent left.
+// MayBeStarting reports whether the guest may be about to run: a start is in progress, or the check
+// for a previous agent's process has not finished.
 func (s *State) Rising() bool { return !s.Known || s.Starting }
 
-// Dormant reports whether the guest is stopped and nothing is about to start or migrate it.
+// IsDormant reports whether the guest is stopped and nothing is about to start or migrate it.
 func (s *State) Dormant() bool {
 	return !s.Wanted() && !s.Running() && !s.Rising() && !s.Handing && !s.Copying && s.Taking == nil && s.Record.Move == nil
 }
 
-// Wanted says whether the guest is to run. What the former owner's record says does
-// not count for one that was taken over: the lease core knows better.
+// ShouldRun reports whether the guest's desired state is running. During a failover, the lease
+// core's value overrides the record written by the former owner.
 func (s *State) Wanted() bool {
 	if s.Taking != nil && s.Record.Epoch < s.Taking.Epoch {
 		return s.Taking.Run
@@ -109,9 +110,10 @@ func (s *State) Wanted() bool {
 	return s.Record.Run
 }
 
-// Level is how the guest, which runs here, is to be protected at present. One that was
-// moved here without protection has none from the start, although its move is still to be
-// ended; an adopted one may have the mirrors of an earlier agent.
+// ProtectionLevel returns the protection level that currently applies to the guest running here. An
+// unprotected guest that has just migrated here is unprotected from the start, even before the
+// migration is finalized. Adopted machines are excluded, because they may still have a previous
+// agent's mirrors.
 func (s *State) Level() string {
 	made := s.Record.Move
 	if made != nil && made.From != string(s.self) && made.Protection.Level == vm.ProtectNone && s.Machine != nil && !s.Machine.Adopted {
@@ -120,13 +122,14 @@ func (s *State) Level() string {
 	return s.Record.Spec.Protection.Level
 }
 
-// Holds says whether what the guest sends is to be held until the peer has it.
+// BuffersOutput reports whether the guest's network output must be buffered until the peer has the
+// corresponding checkpoint.
 func (s *State) Holds() bool {
 	level := s.Level()
 	return level == vm.ProtectFT || level == vm.ProtectResume && s.Trying
 }
 
-// Restoring is the snapshot that the guest is to go on from; nil: there is none.
+// PendingRestore returns the snapshot restore that is pending in this epoch, or nil.
 func (s *State) Restoring() *records.Restore {
 	if r := s.Place.Restore; r != nil && s.Mine() && r.Epoch == s.Epoch {
 		return r
@@ -134,7 +137,7 @@ func (s *State) Restoring() *records.Restore {
 	return nil
 }
 
-// OwnerName is for people.
+// OwnerName returns the name of the guest's owner for display.
 func (s *State) OwnerName() string {
 	if s.Owner == "" {
 		return "(no answer yet)"

@@ -9,18 +9,18 @@ import (
 	"vmctl/vm/disk"
 )
 
-// SweepUnused deletes the files that a disk was moved from, or to in vain. No disk may be
-// on its way.
+// SweepUnused deletes the source files of finished disk relocations and the target files of failed
+// ones. No relocation may be in progress.
 func (g *Guest) SweepUnused() (err error) {
 	unused := g.Now().Place.Unused
-	if len(unused) == 0 { // which is so before anything else of a move
+	if len(unused) == 0 { // a relocation records its files before anything else
 		return nil
 	}
 	var done, used []string
 	for _, d := range g.Spec().Disks {
 		used = append(used, g.Disk(d).Path)
 	}
-	now, coming := g.Now(), []string{} // of a snapshot
+	now, coming := g.Now(), []string{} // files of a pending restore
 	if restore := now.Restoring(); restore != nil {
 		for _, d := range restore.Disks {
 			coming = append(coming, d.Path)
@@ -37,18 +37,18 @@ func (g *Guest) SweepUnused() (err error) {
 			done = append(done, path)
 			continue
 		}
-		// It may have been a replica's.
+		// The file may have belonged to a replica, and so have an undo log.
 		if failed := errors.Join(checkpoint.DiscardUndo(path), disk.Discard(path)); failed != nil {
 			err = errors.Join(err, failed)
 			continue
 		}
 		done = append(done, path)
 	}
-	if g.Now().Gone { // with its record
+	if g.Now().Gone { // the local state is deleted with the guest
 		return err
 	}
 	return errors.Join(err, g.WritePlace(func(p *records.Place) {
-		left := slices.Clone(p.Unused) // it may have more by now, and the same again
+		left := slices.Clone(p.Unused) // entries, even duplicates, may have been added since
 		for _, path := range done {
 			if i := slices.Index(left, path); i >= 0 {
 				left = slices.Delete(left, i, i+1)

@@ -12,7 +12,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// OutdatedSuffix is appended to the name of a user's outdated file while its successor is written.
+// OutdatedSuffix is appended to the name of a user's outdated file while its replacement is
+// written.
 const OutdatedSuffix = ".outdated"
 
 // RecordUserFiles records the path= disks of a guest that was created on this node. The owner
@@ -35,8 +36,8 @@ func (g *Guest) RecordUserFiles() error {
 	})
 }
 
-// ReinstateUserFiles gives outdated files their names back after an interrupted attempt to
-// return a disk. No disk of the guest may be on its way.
+// ReinstateUserFiles restores the original names of outdated files after an interrupted attempt to
+// move a disk back to its path= file. No disk relocation of the guest may be in progress.
 func (g *Guest) ReinstateUserFiles() (err error) {
 	now := g.Now()
 	local := now.Place
@@ -46,7 +47,7 @@ func (g *Guest) ReinstateUserFiles() (err error) {
 			paths = append(paths, f.Path)
 		}
 	}
-	for _, d := range now.Record.Spec.Disks { // a disk that was moved away from its file has no record of it
+	for _, d := range now.Record.Spec.Disks { // a relocated disk has no UserFiles entry for its original file
 		if d.Path != "" && now.Mine() && g.Disk(d).Path != d.Path {
 			paths = append(paths, d.Path)
 		}

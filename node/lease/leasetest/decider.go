@@ -11,8 +11,8 @@ import (
 	"vmctl/store"
 )
 
-// New runs the lease core of a node in a cluster until the test ends. It has no
-// guests and sends nothing.
+// New runs the lease core of node self until the test ends. The core's guest actions and outgoing
+// messages are discarded.
 func New(t *testing.T, db *store.DB, self string, cluster ha.Cluster) *lease.Decider {
 	t.Helper()
 	err := db.Update(func(tx *store.Tx) error {

@@ -1,2 +1,2 @@
-// Package leasetest has a running lease core for tests.
+// Package leasetest provides a running lease core for tests.
 package leasetest

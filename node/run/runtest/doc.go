@@ -1,3 +1,3 @@
-// Package runtest has a machine with a real guard for tests: what the guard runs is no
-// QEMU, and its monitor is the test's.
+// Package runtest provides a real guard for tests. The guard runs a dummy process instead of QEMU,
+// and the test supplies the QMP monitor.
 package runtest

@@ -11,7 +11,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Main runs the tests of a package, or, for its own children, a guard.
+// Main runs a package's tests, or acts as a guard when the test binary is started as one.
 func Main(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == "guard" {
 		if err := guard.Main(context.Background(), os.Args[2], slog.New(slog.DiscardHandler)); err != nil {
@@ -23,7 +23,7 @@ func Main(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// Guard starts a guard of a program that does nothing.
+// Guard starts a guard that supervises an idle dummy process until the test ends.
 func Guard(t *testing.T, launch guard.Launch) *guard.Client {
 	t.Helper()
 	exe, err := os.Executable()
@@ -44,7 +44,8 @@ func Guard(t *testing.T, launch guard.Launch) *guard.Client {
 	return client
 }
 
-// Dir is a directory with a name short enough for sockets.
+// Dir creates a temporary directory with a path short enough for Unix sockets, and returns a
+// function that builds paths in it.
 func Dir(t *testing.T) (path func(name string) string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "g")

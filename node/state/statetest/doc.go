@@ -1,2 +1,2 @@
-// Package statetest has a guest on record for tests.
+// Package statetest provides a guest state fixture for tests.
 package statetest

@@ -15,15 +15,15 @@ import (
 // ID is the guest's UUID.
 const ID = "11111111-2222-4333-8444-555555555555"
 
-// Guest is the guest web as node a sees it, protected by resume, and what is told of
-// it.
+// Guest is the guest "web" with protection level resume, as seen from node a, together with a
+// recorder for its events and alarms.
 type Guest struct {
 	*state.Guest
 	Desk *eventstest.Desk
 	Host state.Host
 }
 
-// New is owned by a node, from epoch 1.
+// New returns a Guest that owner owns at epoch 1.
 func New(t *testing.T, owner ha.NodeID) *Guest {
 	t.Helper()
 	dir := t.TempDir()
@@ -40,16 +40,16 @@ func New(t *testing.T, owner ha.NodeID) *Guest {
 	return g
 }
 
-// Put puts what is on record of the files here, as an earlier agent left it.
+// SetLocal sets the guest's local state in memory, as if a previous agent had left it.
 func (g *Guest) Put(place records.Place) { g.Change(func(s *state.State) { s.Place = place }) }
 
-// Want puts the spec's disks.
+// SetDisks sets the disks of the guest's spec.
 func (g *Guest) Want(disks ...vm.Disk) {
 	g.Change(func(s *state.State) { s.Record.Spec.Disks = disks })
 }
 
-// Core is a lease core that is told things and does nothing.
+// Core is a fake lease core that only records events.
 type Core struct{ Told []ha.Event }
 
-// Tell implements state.Teller.
+// Submit implements state.EventSink.
 func (c *Core) Tell(event ha.Event) { c.Told = append(c.Told, event) }
