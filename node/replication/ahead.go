@@ -16,19 +16,19 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// arriveBound is how long the peer may take for each step: to start a QEMU, and to load
-// the devices of a guest that stands still meanwhile.
+// postCopyStepTimeout limits each step that the peer performs in a post-copy switchover: starting a
+// QEMU, and loading the device state while the guest is paused.
 const arriveBound = 15 * time.Second
 
-// Leaving is what a guest's owner does as the guest leaves, in this order.
+// SwitchoverHooks are the callbacks of a post-copy switchover. They are called in field order.
 type Leaving struct {
-	Stands func()                          // the guest stands still
-	Give   func(ctx context.Context) error // make the peer its owner
-	Given  func()                          // the peer can go on with it
+	Stands func()                          // the guest has been paused
+	Give   func(ctx context.Context) error // makes the peer the owner
+	Given  func()                          // the peer may resume the guest
 }
 
-// HandOverAhead gives the running guest to the peer, where it runs at once. Its memory
-// stays here, and follows.
+// SwitchOverPostCopy transfers the running guest to the peer, which resumes it immediately. The
+// guest's memory stays on this node until the peer has pulled it.
 func (s *Side) HandOverAhead(ctx context.Context, m *state.Machine, l Leaving) (err error) {
 	protector := s.guest.Now().Protector
 	if protector == nil {
@@ -41,7 +41,7 @@ func (s *Side) HandOverAhead(ctx context.Context, m *state.Machine, l Leaving) (
 	if err != nil {
 		return err
 	}
-	defer conn.Close() // the peer waits for the guest a little longer
+	defer conn.Close() // the peer keeps waiting for the guest for a while
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	if err := transport.Ask(conn, records.ArriveRequest{Epoch: m.Epoch, Token: token}, &struct{}{}); err != nil {
 		return fmt.Errorf("have the other node wait for the guest: %w", err)
@@ -50,10 +50,11 @@ func (s *Side) HandOverAhead(ctx context.Context, m *state.Machine, l Leaving) (
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, shelf.Remove(s.guest.ID, token), s.guest.WritePlace(func(p *records.Place) { p.Giving = 0 }))
-			_ = transport.Ask(conn, records.ArriveNot{}, &struct{}{}) // else the peer finds out
+			_ = transport.Ask(conn, records.ArriveNot{}, &struct{}{}) // best effort: the peer also notices by itself
 		}
 	}()
-	// If this agent dies just before commitment, the next one continues the guest.
+	// Record the attempt, so that the next agent resumes the guest if this agent dies just before
+	// the commit.
 	if err := s.guest.WritePlace(func(p *records.Place) { p.Giving = m.Epoch }); err != nil {
 		return err
 	}
@@ -77,7 +78,7 @@ func (s *Side) HandOverAhead(ctx context.Context, m *state.Machine, l Leaving) (
 			return err
 		}
 		defer l.Given()
-		if err := shelf.Give(s.guest.ID, token); err != nil { // it is the peer's all the same, which boots it
+		if err := shelf.Give(s.guest.ID, token); err != nil { // the peer owns the guest anyway and boots it
 			s.guest.Log.Error("the guest loses its memory", "error", err)
 		}
 		return nil

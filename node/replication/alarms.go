@@ -11,17 +11,17 @@ import (
 	"vmctl/snapshot/checkpoint"
 )
 
-// Alarms about the replica of a guest of this node. That it is outdated, or its lease
-// about to end, is the lease core's to say.
+// Alarm kinds for the replica of a guest that this node owns. The lease core raises the alarms for
+// an outdated replica and an expiring lease.
 const (
-	alarmProtection = "protection-failed" // it cannot be begun
-	alarmResync     = "resync-failing"    // the peer is heard, and its replica does not become whole
-	alarmCheckpoint = "checkpoint-late"   // the replica's disks are whole, and its memory grows old
-	alarmRPO        = "rpo-exceeded"      // more work would be lost than the user accepts
+	alarmProtection = "protection-failed" // replication cannot start
+	alarmResync     = "resync-failing"    // the peer is reachable, but resyncs keep failing
+	alarmCheckpoint = "checkpoint-late"   // the disks are in sync, but checkpoints are overdue
+	alarmRPO        = "rpo-exceeded"      // a failover would lose more work than the user accepts
 )
 
-// endAlarms ends alarms about a protection that is not wanted here any more. An
-// agent that ends leaves them to the next.
+// clearAlarms clears alarms that no longer apply on this node. It does nothing during agent
+// shutdown, so that the next agent inherits them.
 func (s *Side) endAlarms(kinds ...string) {
 	if s.host.Ends() {
 		return
@@ -31,23 +31,24 @@ func (s *Side) endAlarms(kinds ...string) {
 	}
 }
 
-// The replica fails to become whole when so many attempts in a row, over so long
-// a time, failed although the peer was heard. A peer that has just died, or was
-// just started, is heard and does not answer for a moment.
+// The resync alarm is raised after maxResyncFailures consecutive failures that span at least
+// resyncAlarmDelay while the peer is reachable. The delay is needed because a peer that has just
+// died or just started briefly counts as reachable without answering.
 const (
 	mostFailures = 3
 	failingFor   = 15 * time.Second
 )
 
-// failures are attempts in a row that failed while the peer was heard.
+// failureStreak counts consecutive replication attempts that failed while the peer was reachable.
 type failures struct {
 	count int
 	since time.Time
 }
 
-// countFailure counts one more, and alarms. A peer that is away is alarmed already: an
-// attempt that began or ended while it was silent begins the count anew. So does the first
-// after the replica was complete, whatever its phase is by the time the attempt has failed.
+// countFailure adds a failed attempt to the streak and raises the resync alarm once the streak is
+// long enough. An attempt that began or ended with the peer unreachable resets the streak, because
+// another alarm covers that case. The first failure after the replica was in sync starts a new
+// streak, whatever the replica's phase is by then.
 func (s *Side) countFailure(f failures, err error, silent bool, now time.Time) failures {
 	if silent || !s.host.Peer.Heard() {
 		return failures{}
@@ -62,20 +63,20 @@ func (s *Side) countFailure(f failures, err error, silent bool, now time.Time) f
 	return f
 }
 
-// setFailing tells who waits for the replica that it is in vain.
+// setFailing publishes why the resync keeps failing, so that callers waiting for it can give up.
 func (s *Side) setFailing(reason string) {
 	s.guest.Change(func(s *state.State) { s.Failing = reason })
 }
 
-// Bounds of a checkpoint's age.
+// Check interval and thresholds of the checkpoint-late alarm.
 const (
 	watchEvery   = 5 * time.Second
 	lateAtLeast  = 30 * time.Second
-	lateInterval = 20 // times the interval that the user wants
+	lateInterval = 20 // multiple of the configured checkpoint interval
 )
 
-// watchCheckpoints alarms when the newest checkpoint of a guest whose replica
-// counts is much older than it should be.
+// watchCheckpoints raises an alarm while the replica is in sync but its newest checkpoint is long
+// overdue.
 func (s *Side) watchCheckpoints(ctx context.Context, p *checkpoint.Protector) {
 	task.Every(ctx, watchEvery, func() {
 		age, late := lateness(s.guest.Now().Phase == state.Synced, p.Last().Time, s.interval(), time.Now())
@@ -84,8 +85,8 @@ func (s *Side) watchCheckpoints(ctx context.Context, p *checkpoint.Protector) {
 	})
 }
 
-// lateness is how old the newest checkpoint is, and whether that is too much.
-// Without one, or without a replica that counts, another alarm says so.
+// checkpointLateness returns the age of the newest checkpoint and whether it is overdue. It returns
+// false if there is no checkpoint or the replica is not in sync, which other alarms cover.
 func lateness(synced bool, newest time.Time, interval time.Duration, now time.Time) (time.Duration, bool) {
 	if !synced || newest.IsZero() {
 		return 0, false
@@ -95,27 +96,27 @@ func lateness(synced bool, newest time.Time, interval time.Duration, now time.Ti
 }
 
 const (
-	// rpoSettle is how long it must be so, or be good again: a checkpoint that
-	// was left out is not worth an alarm.
+	// rpoDebounce is how long the RPO must stay above or below its limit before the alarm changes.
+	// A single skipped checkpoint is not worth an alarm.
 	rpoSettle = 3 * time.Second
 	rpoTick   = 500 * time.Millisecond
 )
 
-// rpoWatch turns the true RPO of a guest into an alarm that does not flap.
+// rpoWatch debounces a guest's measured recovery point objective (RPO) into an alarm state.
 type rpoWatch struct {
 	on    bool
-	since time.Time // when the RPO crossed its bound last; zero: it is on the alarm's side
+	since time.Time // when the RPO last crossed its limit; zero if it agrees with on
 	worst time.Duration
 }
 
-// text is the alarm's. It stands for a while after checkpoints are in time again, so it
-// tells the worst, not the last.
+// text returns the alarm text. It names the worst RPO rather than the latest, because the alarm
+// stays raised for a while after checkpoints have caught up.
 func (w *rpoWatch) text(guest string, bound time.Duration) string {
 	return fmt.Sprintf("the newest checkpoint of %s on the peer was up to %s old, and more than %s is too much: if this host died, that much work would be lost",
 		guest, w.worst.Round(100*time.Millisecond), bound)
 }
 
-// step takes in the RPO at a time and says whether there is an alarm.
+// step records an RPO sample and reports whether the alarm is raised.
 func (w *rpoWatch) step(now time.Time, rpo, bound time.Duration) bool {
 	exceeded := rpo > bound
 	if !exceeded && !w.on {
@@ -135,8 +136,8 @@ func (w *rpoWatch) step(now time.Time, rpo, bound time.Duration) bool {
 	return w.on
 }
 
-// WatchRPO raises the alarm rpo-exceeded while the running guest's newest
-// checkpoint is too old. That there is none yet is another alarm: unprotected.
+// WatchRPO raises the rpo-exceeded alarm while the running guest's newest checkpoint is too old. A
+// guest without any checkpoint is covered by the unprotected alarm instead.
 func (s *Side) WatchRPO(ctx context.Context) {
 	defer s.endAlarms(alarmRPO)
 	var watch rpoWatch
@@ -154,7 +155,7 @@ func (s *Side) WatchRPO(ctx context.Context) {
 	}
 }
 
-// RPO is the age of a guest's newest checkpoint on the peer, 0 without one.
+// RPO returns the age of a guest's newest checkpoint on the peer, or 0 if there is none.
 func RPO(p *checkpoint.Protector) time.Duration {
 	if p != nil {
 		if last := p.Last(); last.Sequence != 0 {

@@ -11,33 +11,34 @@ import (
 	"vmctl/vm"
 )
 
-// rebuild is a change of a running guest that neither mirrors nor checkpoints bear. The goroutine
-// that protects the guest makes it between two protectors.
+// reconfiguration is a change to a running guest that neither disk mirrors nor checkpoints
+// tolerate. Replicate applies it after closing one protector and before creating the next.
 type rebuild struct {
-	why  string // the replica does not count
+	why  string // shown as the reason for the outdated replica
 	do   func(context.Context) error
 	done chan error
 }
 
-// unmirrorBound is how long a change waits until the mirrors are down.
+// mirrorStopTimeout limits how long a reconfiguration waits for the mirrors to stop.
 const unmirrorBound = 30 * time.Second
 
-// wish holds the change that the user has asked for and that is not begun.
+// reconfigSlot holds the reconfiguration that has been requested but not yet started.
 type wish struct {
 	guest *state.Guest
-	asked atomic.Pointer[rebuild] // nil: none
+	asked atomic.Pointer[rebuild] // nil if there is none
 }
 
-// exchange puts another in the place of was, if that is the wish, and says whether it did.
+// compareAndSwap replaces the pending request with next if it is old, and reports whether it did.
 func (w *wish) exchange(was, another *rebuild) bool {
 	if !w.asked.CompareAndSwap(was, another) {
 		return false
 	}
-	w.guest.Change(func(*state.State) {}) // who waits for a wish looks again
+	w.guest.Change(func(*state.State) {}) // wakes goroutines that wait for a request
 	return true
 }
 
-// between has a change made, and waits for it.
+// reconfigure has Replicate call do while replication is suspended, and waits for the result. It
+// fails if another reconfiguration is pending.
 func (s *Side) between(ctx context.Context, m *state.Machine, reason string, do func(context.Context) error) error {
 	wish := &rebuild{why: reason, do: do, done: make(chan error, 1)}
 	wait, cancel := context.WithTimeout(ctx, unmirrorBound)
@@ -53,10 +54,10 @@ func (s *Side) between(ctx context.Context, m *state.Machine, reason string, do 
 	case <-wait.Done():
 		why = fmt.Errorf("cannot stop its disk mirrors to the peer: %w", wait.Err())
 	}
-	if s.wish.exchange(wish, nil) { // it is withdrawn
+	if s.wish.exchange(wish, nil) { // withdrawn before it started
 		return why
 	}
-	select { // it has begun and is bounded
+	select { // already started, and it has its own timeout
 	case err := <-wish.done:
 		return err
 	case <-m.Done():
@@ -64,7 +65,8 @@ func (s *Side) between(ctx context.Context, m *state.Machine, reason string, do 
 	}
 }
 
-// sayAsked tells people why the replica does not count for now.
+// reportPendingReconfig shows the replica as outdated, with the pending reconfiguration as the
+// reason.
 func (s *Side) sayAsked() {
 	wish, spec := s.wish.asked.Load(), s.guest.Spec()
 	if wish == nil || spec.Protection.Level == vm.ProtectNone {
@@ -76,8 +78,8 @@ func (s *Side) sayAsked() {
 	})
 }
 
-// doAsked does what the user has asked for, if anything. unmirrored is why the
-// mirrors are still there.
+// applyPendingReconfig applies the pending reconfiguration, if any. If stopErr is not nil, the
+// mirrors could not be stopped and the request fails with that error.
 func (s *Side) doAsked(ctx context.Context, unmirrored error) {
 	wish := s.wish.asked.Load()
 	if wish == nil || !s.wish.exchange(wish, nil) {

@@ -16,7 +16,8 @@ import (
 	"vmctl/vm"
 )
 
-// ask opens a stream, which ends with ctx until it is open.
+// openStream sends the open request of a replication stream and returns the answer. Canceling ctx
+// closes conn only until the answer has arrived. On error conn is closed.
 func ask(ctx context.Context, conn *wire.Conn, request records.OpenRequest) (answer records.OpenAnswer, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	err = transport.Ask(conn, request, &answer)
@@ -27,8 +28,8 @@ func ask(ctx context.Context, conn *wire.Conn, request records.OpenRequest) (ans
 	return answer, nil
 }
 
-// compare has both nodes know the same of the guest. A node that does not know all words of its
-// spec gets no replica.
+// syncRecords synchronizes the guest records with the peer. It fails if the peer does not support
+// every field of the guest's spec, because such a peer must not get a replica.
 func compare(ctx context.Context, s *Side) error {
 	if err := s.host.Peer.Compare(ctx); err != nil {
 		return err
@@ -36,13 +37,14 @@ func compare(ctx context.Context, s *Side) error {
 	return s.host.Peer.Said().Understands(s.guest.Spec())
 }
 
-// sendBoot gives the peer the boot files that it lacks.
+// sendCurrentBootFiles calls SendBootFiles with the guest's current spec.
 func (s *Side) sendBoot(ctx context.Context) error { return s.SendBoot(ctx, s.guest.Spec()) }
 
-// SendBoot does so for a spec that the guest is about to have.
+// SendBootFiles sends the kernel, initrd and CD images of spec that the peer is missing. The spec
+// may be one that the guest is about to get.
 func (s *Side) SendBoot(ctx context.Context, spec vm.Spec) error {
 	files, err := bootFiles(spec, s.guest.Layout)
-	if err != nil || len(files)+len(spec.CDROMs) == 0 { // a CD that is not offered is removed there
+	if err != nil || len(files)+len(spec.CDROMs) == 0 { // the peer deletes CD images that are not offered
 		return err
 	}
 	conn, err := s.host.Peer.Dial(ctx, records.PurposeBoot, s.guest.ID, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
@@ -63,12 +65,12 @@ func (s *Side) SendBoot(ctx context.Context, spec vm.Spec) error {
 	if len(wanted.Names) == 0 {
 		return nil
 	}
-	_, _, err = conn.Receive() // everything is in place
+	_, _, err = conn.Receive() // the peer confirms that it has stored all files
 	return err
 }
 
 func bootFiles(spec vm.Spec, layout vm.Layout) (files []records.BootFile, err error) {
-	for _, path := range slices.Compact(vm.CDs(spec, layout)) { // gigabytes, and known by their names
+	for _, path := range slices.Compact(vm.CDs(spec, layout)) { // too large to hash; identified by name
 		if info, err := os.Stat(path); err == nil {
 			files = append(files, records.BootFile{Name: info.Name(), Size: info.Size()})
 		}

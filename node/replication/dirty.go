@@ -13,10 +13,11 @@ import (
 	"vmctl/vm"
 )
 
-// alarmTracking stands from when a running tracker has failed until the guest's QEMU ends.
+// alarmTracking is raised when a running dirty page tracker fails, and cleared when QEMU exits.
 const alarmTracking = "dirty-tracking-failed"
 
-// dirtyLogs keeps the one log of the guest's present QEMU, which checkpoints and snapshots share.
+// dirtyLogCache holds the dirty log of the guest's current QEMU, shared by checkpoints and
+// snapshots.
 type dirtyLogs struct {
 	mu      sync.Mutex
 	machine *vm.Machine
@@ -44,7 +45,8 @@ func (s *Side) trackingFailed(m *state.Machine, reason error) {
 		"dirty page tracking of %s has failed: %s. Checkpoints hash all of its memory, which repairs the replica and lengthens the pauses, until the guest is restarted or migrated. Take a new snapshot or backup if you rely on the memory of recent ones", name, why))
 }
 
-// screenOf returns what brings the memory of the guest's screen into its RAM file, or nil.
+// screenRefresher returns a function that copies the guest's video memory into its RAM file, or nil
+// if the guest has no video memory.
 func (s *Side) screenOf(m *state.Machine) func(context.Context) error {
 	if m.Spec().VideoMemory() == 0 {
 		return nil

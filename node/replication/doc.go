@@ -1,20 +1,28 @@
-// Package replication is the owner's side of a guest's replication: it keeps the replica
-// on the peer up to date, says how good it is, and lets the disks grow.
+// Package replication keeps a guest's replica on the peer in sync and turns that replica into the
+// running guest on failover or switchover. Each node has a [Primary] and a [Secondary] for every
+// guest and uses the one that matches its current role.
+//
+// # Primary
+//
+// The primary runs on the guest's owner. It mirrors the disks, sends checkpoints, buffers the
+// guest's network output and reports the state of the replica. It also performs the operations that
+// must be coordinated with replication: disk growth, hotplug, disk relocation and point-in-time
+// captures.
 //
 // Invariants:
-//   - the replica is outdated durably before one write goes without it;
-//   - it counts again only when everything that it lacks was found and sent;
-//   - one goroutine, Keep, makes and ends the protector of a running guest.
+//   - The replica is durably marked outdated before any write bypasses it.
+//   - The replica is in sync again only after all missing data has been found and sent.
+//   - Only the goroutine that runs [Primary.Replicate] creates and closes the checkpoint.Protector
+//     of a running guest.
 //
-// # Standby (files standby*.go)
+// # Secondary
 //
-// This part is the peer's side of a guest that another node owns: its replica,
-// the standby that waits beside it, and the takeover that makes both the guest.
-//
-// Whether this node may take the guest is the lease core's to say; here it is done.
+// The secondary runs on the peer. It holds the replica and the standby, a pre-started QEMU that
+// waits for the guest's state. The lease core (package ha) decides whether this node may run the
+// guest; the secondary only carries out the failover.
 //
 // Invariants:
-//   - a replica is opened, prepared and closed by one at a time;
-//   - a standby executes nothing before it is claimed under the new epoch;
-//   - what a former owner has written last is put away, never overwritten.
+//   - Opening, preparing and closing a replica are serialized.
+//   - A standby executes no guest code until it has been claimed under the new epoch.
+//   - A former owner's last writes are preserved as diverged disks, never simply overwritten.
 package replication

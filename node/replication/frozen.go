@@ -12,14 +12,15 @@ import (
 	"vmctl/vm/qga"
 )
 
-// thawBound is how long it is tried here to thaw a guest. Then the keeper of its clock goes on
-// with that, as it does for whoever has died in between.
+// thawTimeout limits the attempts to thaw a guest here. Afterwards the guest's clock.Keeper keeps
+// trying, as it does when an agent dies while the guest is frozen.
 const thawBound = 10 * time.Second
 
-// errNoAgent: nobody in the guest can freeze its file systems.
+// errNoGuestAgent is returned when there is no guest agent to freeze the file systems.
 var errNoAgent = errors.New("there is no agent in the guest that could freeze its file systems; install qemu-guest-agent there, or leave --quiesce out")
 
-// frozen has the guest's agent freeze its file systems while something is done.
+// withFrozenFS returns a wrapper that runs a function while the guest agent keeps the guest's file
+// systems frozen.
 func (s *Instants) frozen(m *state.Machine) func(context.Context, func(context.Context) error) error {
 	return func(ctx context.Context, do func(context.Context) error) error {
 		if m.Clock == nil {
@@ -43,7 +44,8 @@ func (s *Instants) frozen(m *state.Machine) func(context.Context, func(context.C
 	}
 }
 
-// thaw lets the guest's file systems go on, also if ctx has ended.
+// thaw thaws the guest's file systems, even if ctx is canceled, and returns how many were thawed.
+// It closes agent and reconnects for each retry.
 func (s *Instants) thaw(ctx context.Context, agent *qga.Client) (thawed int, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), thawBound)
 	defer cancel()

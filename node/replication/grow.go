@@ -13,19 +13,19 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// growAnswer bounds what QEMU and the file system take.
+// resizeTimeout limits how long QEMU and the file system may take to query or resize disks.
 const growAnswer = 10 * time.Second
 
-// Grow has a disk of the running guest made larger, and waits for that, not
-// for the replica. After an error it may be all the same; agreeOnSizes sees to it.
+// GrowDisk enlarges disk i of the running guest. It waits for the resize but not for the replica.
+// The disk may have grown even if GrowDisk fails; reconcileDiskSizes then corrects the spec.
 func (s *Side) Grow(ctx context.Context, m *state.Machine, i int, size int64) error {
 	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[i].Name)
 	return s.between(ctx, m, why, func(ctx context.Context) error { return s.growNow(ctx, m, i, size) })
 }
 
-// growNow makes a disk without a mirror larger: first the replica is outdated, then
-// the disk is larger, durably, then the spec says so. Whatever is cut off, the
-// replica does not count, and agreeOnSizes goes on from what is there.
+// growUnmirrored enlarges a disk that has no mirror. It marks the replica outdated, resizes the
+// disk durably, and then updates the spec. After a crash at any point the replica is outdated, and
+// reconcileDiskSizes completes the change.
 func (s *Side) growNow(ctx context.Context, m *state.Machine, i int, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, growAnswer)
 	defer cancel()
@@ -38,7 +38,7 @@ func (s *Side) growNow(ctx context.Context, m *state.Machine, i int, size int64)
 	return s.KeepSize(i, size)
 }
 
-// KeepSize has the spec say how large a disk is.
+// RecordDiskSize stores the size of disk i in the spec. It does nothing for a path= disk.
 func (s *Side) KeepSize(i int, size int64) error {
 	if spec := s.guest.Spec(); spec.Disks[i].Path != "" || int64(spec.Disks[i].Size) == size {
 		return nil
@@ -46,9 +46,9 @@ func (s *Side) KeepSize(i int, size int64) error {
 	return s.guest.Write(func(r *records.Guest) { r.Spec = r.Spec.Resized(i, size) })
 }
 
-// agreeOnSizes makes spec and disks of a running guest say the same, where a crash,
-// or a takeover by a node whose copy had not grown, came between. A disk is never
-// made smaller: the larger of the two stands.
+// reconcileDiskSizes makes the spec and the disks of a running guest agree on their sizes. They can
+// differ after a crash, or after a failover to a replica that had not grown yet. The larger size
+// wins; a disk is never shrunk.
 func (s *Side) agreeOnSizes(ctx context.Context, m *state.Machine) {
 	bound, cancel := context.WithTimeout(ctx, growAnswer)
 	defer cancel()
@@ -61,8 +61,8 @@ func (s *Side) agreeOnSizes(ctx context.Context, m *state.Machine) {
 		return
 	}
 	if s.guest.Now().Protector != nil && !slices.Equal(s.disks, sizes) {
-		// An earlier agent died when it had taken the mirrors down: what serves them
-		// here is of the disks as they were.
+		// A previous agent died after stopping the mirrors, so the adopted protector still has the
+		// old disk sizes.
 		s.End()
 	}
 	mirrored := s.guest.Now().Protector != nil
@@ -85,7 +85,7 @@ func (s *Side) agreeOnSizes(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// sizesOf are the sizes of a machine's disks as the guest sees them.
+// queryDiskSizes returns the virtual sizes of a running machine's disks.
 func sizesOf(ctx context.Context, m *state.Machine) ([]records.DiskSize, error) {
 	bytes, err := m.DiskSizes(ctx)
 	if err != nil {
@@ -98,7 +98,7 @@ func sizesOf(ctx context.Context, m *state.Machine) ([]records.DiskSize, error) 
 	return sizes, nil
 }
 
-// Sizes are those of the guest's disks as it sees, or would see, them.
+// DiskSizes returns the virtual sizes of the guest's disks, whether or not the guest is running.
 func (s *Side) Sizes(ctx context.Context) ([]records.DiskSize, error) {
 	ctx, cancel := context.WithTimeout(ctx, growAnswer)
 	defer cancel()
@@ -116,7 +116,7 @@ func (s *Side) Sizes(ctx context.Context) ([]records.DiskSize, error) {
 	return sizes, nil
 }
 
-// GrowPeers has the peer make the disks of its replica larger.
+// GrowReplica asks the peer to enlarge the replica's disks to sizes.
 func (s *Side) GrowPeers(ctx context.Context, sizes []records.DiskSize) error {
 	if !s.host.Peer.Said().Grows {
 		return errors.New("the peer runs an older version that cannot do this")

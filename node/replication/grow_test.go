@@ -20,19 +20,19 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// sized is a guest of this node, replica outdated, in a QEMU that says how large its
-// disks are, and makes them larger.
+// resizableGuest is a locally owned guest with an outdated replica. Its fake QEMU reports and
+// resizes disks.
 type sized struct {
 	*side
 	m *state.Machine
 
-	qemu   sync.Mutex // of what follows
+	qemu   sync.Mutex // guards the following fields
 	is     []int64
-	resize []int64 // what QEMU was asked for
+	resize []int64 // sizes requested from QEMU
 	fail   error
 }
 
-// noGuard is the guard of a machine that is only a monitor.
+// noGuard is a stub guard for a machine that consists only of a monitor.
 type noGuard struct{ vm.Guard }
 
 func (noGuard) PID() int                                         { return 0 }
@@ -92,22 +92,22 @@ func newSized(t *testing.T, disks ...vm.Disk) *sized {
 	return s
 }
 
-// set makes the first disk so large, and QEMU fail to make it larger.
+// set sets the size of the first disk and the error that QEMU returns for a resize.
 func (s *sized) set(size vm.Size, fail error) {
 	s.qemu.Lock()
 	defer s.qemu.Unlock()
 	s.is[0], s.fail = int64(size), fail
 }
 
-// TestSizesAgree: after whatever came between, the larger of what the spec says and
-// what the disk is stands, and nothing is made smaller.
+// TestReconcileDiskSizes checks that the larger of the spec's size and the disk's size wins, and
+// that nothing shrinks.
 func TestSizesAgree(t *testing.T) {
 	outside := filepath.Join(t.TempDir(), "outside")
 	for name, test := range map[string]struct {
 		disk      vm.Disk
 		is        vm.Size
 		fail      error
-		spec, got vm.Size // afterwards
+		spec, got vm.Size // expected sizes afterwards
 	}{
 		"they agree":                {vm.Disk{Size: 2 * vm.MiB}, 2 * vm.MiB, nil, 2 * vm.MiB, 2 * vm.MiB},
 		"cut before the spec":       {vm.Disk{Size: 1 * vm.MiB}, 2 * vm.MiB, nil, 2 * vm.MiB, 2 * vm.MiB},
@@ -126,8 +126,8 @@ func TestSizesAgree(t *testing.T) {
 	}
 }
 
-// TestGrowsBetweenProtectors: what a user asks for is done by the goroutine that
-// protects the guest, and what cannot be done changes nothing.
+// TestGrowsBetweenProtectors checks that Replicate applies a resize request, and that a failed
+// request changes nothing.
 func TestGrowsBetweenProtectors(t *testing.T) {
 	s := newSized(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
 	old := s.guest.Spec().Disks
@@ -146,7 +146,7 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 		t.Errorf("QEMU refuses: %v, the spec says %v", err, s.guest.Spec().Disks[0].Size)
 	}
 	stop()
-	// Nobody takes it: it is withdrawn.
+	// Without a running Replicate the request times out and is withdrawn.
 	bound, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	if err := s.Grow(bound, s.m, 0, int64(8*vm.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.wish.asked.Load() != nil {
@@ -154,11 +154,11 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 	}
 }
 
-// An outdated replica comes before a larger disk: while it cannot be outdated QEMU
-// is not asked.
+// TestGrowMarksReplicaOutdatedFirst checks that QEMU is not asked to resize a disk until the
+// replica is marked outdated.
 func TestOutdatedBeforeItGrows(t *testing.T) {
 	s := newSized(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
-	s.guest.Change(func(s *state.State) { s.Detached = false }) // and no core answers
+	s.guest.Change(func(s *state.State) { s.Detached = false }) // and no lease core answers
 	bound, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := s.growNow(bound, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resize) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {
@@ -166,8 +166,8 @@ func TestOutdatedBeforeItGrows(t *testing.T) {
 	}
 }
 
-// TestGrowthAskedOfAnEarlierVersion: a peer that says nothing of growing would take
-// the request for an ordinary one, and refuse the larger disks for good.
+// TestGrowReplicaRefusesOlderPeer checks that a peer which does not advertise resize support is not
+// asked. It would treat the request as an ordinary open and reject the larger disks permanently.
 func TestGrowthAskedOfAnEarlierVersion(t *testing.T) {
 	s := newSide(t)
 	if err := s.GrowPeers(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "older version") {

@@ -16,25 +16,27 @@ func (s *Side) tracking(m *state.Machine) *vm.Tracking {
 	return m.Tracking(run.IntentSocket(s.guest.Layout), run.ExportSocket(s.guest.Layout))
 }
 
-// Ended tells the ledger how the QEMU that Keep has attended has ended.
+// RecordExit records in the disk ledger whether the QEMU that Replicate served exited cleanly.
 func (s *Side) Ended(exit vm.Exit) {
 	clean := exit.Flushed() || s.quiesced && !exit.DiskError
 	s.quiesced = false
 	s.endRun(clean)
 }
 
-// EndedUnseen tells the ledger that no QEMU runs. One may have ended while no agent was there.
+// RecordUnobservedExit records in the disk ledger that no QEMU is running. A QEMU may have exited
+// while no agent was running, so an open run counts as unclean.
 func (s *Side) EndedUnseen() {
 	s.endRun(false)
 	if s.guest.Now().Taking != nil {
 		return
 	}
-	if err := s.guest.Ledger().Promoted(); err != nil { // a promoted replica whose start has failed
+	if err := s.guest.Ledger().Promoted(); err != nil { // covers a promoted replica that failed to start
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
 
-// storePromotion stores the ledger of a guest that has arrived here and has no replication to do it.
+// storePromotion saves the ledger of a guest that was migrated here without protection. For a
+// protected guest, replication saves it.
 func (s *Side) storePromotion() {
 	if err := s.guest.Ledger().SavePromotion(); err != nil {
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
@@ -53,8 +55,9 @@ func (s *Side) noteVerified() {
 	}
 }
 
-// An unprotected guest has no mirrors, so only QEMU's dirty bitmaps know its changed blocks.
-// If it has snapshots, QEMU waits after the guest's shutdown until the agent has read them.
+// An unprotected guest has no mirrors, so only QEMU's dirty bitmaps record its changed blocks. If
+// the guest has snapshots, QEMU must outlive the guest's shutdown until the agent has read the
+// bitmaps.
 
 // delayExit tells QEMU whether to wait after the guest has shut down.
 func (s *Side) delayExit(ctx context.Context, m *state.Machine) {
@@ -68,7 +71,8 @@ func (s *Side) delayExit(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// finishShutdown ends a QEMU that waits after the guest's shutdown.
+// finishShutdown waits until the guest has shut down and QEMU has stayed alive. It then merges the
+// dirty bitmaps into the ledger and quits QEMU.
 func (s *Side) finishShutdown(ctx context.Context, m *state.Machine) {
 	happens, cancel := m.Events()
 	defer cancel()
@@ -101,8 +105,8 @@ func (s *Side) hasShutDown(ctx context.Context, m *state.Machine) bool {
 	return err == nil && now == string(vm.StateShutdown)
 }
 
-// track has the ledger record the changed blocks since a snapshot that is about to be taken.
-// The caller holds once, if the guest runs.
+// trackChanges makes the ledger record the blocks that change after snapshot id, which is about to
+// be taken. If the guest is running, the caller must hold pauseMu.
 func (s *Instants) track(ctx context.Context, m *state.Machine, id string) {
 	book := s.guest.Ledger()
 	if m != nil && s.guest.Now().Protector == nil && s.side.level() == vm.ProtectNone {
@@ -120,11 +124,12 @@ func (s *Instants) track(ctx context.Context, m *state.Machine, id string) {
 
 var errUntracked = errors.New("the changed blocks since that snapshot are unknown")
 
-// tracked returns where a disk may have changed since a snapshot, according to the ledger.
+// changedExtentsFromLedger returns the extents of a disk that may have changed since the snapshot
+// earlier.
 func (i *Instant) tracked(ctx context.Context, number int, earlier string) (repository.Extents, error) {
 	name := i.of.guest.Spec().Disks[number].Name
 	var recent ledger.Maps
-	if i.machine != nil { // first, because the bitmaps are emptied into the ledger
+	if i.machine != nil { // read the bitmaps first, because they are drained into the ledger
 		t := i.of.side.tracking(i.machine)
 		t.Disks = t.Disks[number : number+1]
 		var err error

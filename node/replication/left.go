@@ -8,9 +8,10 @@ import (
 	"vmctl/node/records"
 )
 
-// Left notes that the guest, which stands still or is off, was given away: the new
-// owner goes on with these disks, which can become its replica where they are. If this
-// is a replica's place by now, the new owner was faster.
+// RecordSwitchover syncs the disks of a paused or stopped guest and records that the peer took the
+// guest over at the given moment. The new owner continues from the same content, so the local disks
+// can become its replica in place. Nothing is recorded if the new owner has already turned them
+// into a replica.
 func (s *Side) Left(at records.Moment) {
 	err := s.Flush()
 	if err == nil {
@@ -25,7 +26,7 @@ func (s *Side) Left(at records.Moment) {
 	}
 }
 
-// Stays takes Left back: the guest was not given away.
+// ClearSwitchover undoes RecordSwitchover when ownership was not transferred after all.
 func (s *Side) Stays() error {
 	if s.guest.Now().Place.Left == nil {
 		return nil
@@ -33,7 +34,7 @@ func (s *Side) Stays() error {
 	return s.guest.WritePlace(func(p *records.Place) { p.Left = nil })
 }
 
-// Flush makes what the guest has written durable, as a moment's disks are.
+// SyncDisks fsyncs the guest's disk files. The disks of a records.Moment must be durable.
 func (s *Side) Flush() (err error) {
 	for _, d := range s.guest.Spec().Disks {
 		file, openErr := os.Open(s.guest.Disk(d).Path)

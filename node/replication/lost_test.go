@@ -2,7 +2,8 @@ package replication
 
 import "testing"
 
-// TestSameFailure: attempts that fail for one reason are one event, whatever their numbers.
+// TestWithoutNumbers checks that failures which differ only in numbers compare equal, and so
+// produce one event.
 func TestSameFailure(t *testing.T) {
 	for _, c := range []struct {
 		a, b string

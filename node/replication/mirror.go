@@ -9,14 +9,13 @@ import (
 	"vmctl/snapshot/checkpoint"
 )
 
-// Bounds of making the mirrors, and of finding out whether those that are there are
-// good.
+// Timeouts for starting new mirrors and for checking whether existing mirrors can be adopted.
 const (
 	mirrorBound = 20 * time.Second
 	keepBound   = 5 * time.Second
 )
 
-// stopMirror takes the mirrors down for a guest that runs on without them.
+// stopMirror marks the replica outdated and stops the mirrors of a guest that keeps running.
 func (s *Side) stopMirror(ctx context.Context) error {
 	protector := s.guest.Now().Protector
 	if protector == nil {
@@ -32,8 +31,8 @@ func (s *Side) stopMirror(ctx context.Context) error {
 	return err
 }
 
-// startMirror joins QEMU's disks to the replicator, which listens already. For
-// a moment no mirror carries the guest's writes: the replica is outdated first.
+// startMirror connects QEMU's disks to the replicator, which is already listening. The guest's
+// writes are briefly not mirrored, so the replica is marked outdated first.
 func (s *Side) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
 	if m.Adopted {
 		if err := m.EndLeftPause(ctx); err != nil {
@@ -48,9 +47,9 @@ func (s *Side) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.
 	return p.StartMirror(bound)
 }
 
-// keepMirror goes on with the mirrors that an earlier agent made, if everything
-// that was written since then is known. The replica is outdated: what comes before
-// a link is recorded, not waited for.
+// adoptMirror reuses the mirrors of a previous agent if all writes since then are known, and
+// reports whether it succeeded. It marks the replica outdated, so that writes before the next
+// connection are recorded as dirty instead of blocking.
 func (s *Side) keepMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) bool {
 	if !m.Adopted {
 		return false

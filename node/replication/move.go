@@ -15,49 +15,53 @@ import (
 	"vmctl/vm/disk"
 )
 
-// A disk moves in three steps, each of them on record before the next begins: the new file
-// is one that may have to be deleted; the disk is the new file, and the old one may have
-// to be deleted; nothing has to be. Whoever finds the guest later goes on from there.
+// A disk relocation has three steps, each recorded durably before the next begins:
+//   - The new file is listed in Unused, the files that may have to be deleted.
+//   - The disk switches to the new file, and the old file is listed in Unused.
+//   - The unused file is deleted and the list is cleared.
 //
-// The replica counts all the time: the mirrors stay, and what the disk has does not change.
+// After a crash the next agent continues from the recorded step. The replica stays in sync
+// throughout, because the mirrors keep running and the disk's content does not change.
 
-// Relocation is a disk of the guest on its way to another file.
+// Relocation describes moving one of the guest's disks to another file on the same host.
 type Relocation struct {
-	Disk int // its place in the spec
+	Disk int // index in the spec
 	To   vm.DiskFile
-	Size int64 // bytes, as the guest sees it
-	Need int64 // bytes that it takes there at once
-	// Return: To is the user's own file, whose outdated content is deleted at the end unless
-	// Retain is set.
+	Size int64 // virtual size in bytes
+	Need int64 // bytes allocated up front at the destination
+	// ToUserFile is set if To is the user's own path= file. Its outdated content is deleted at the
+	// end unless KeepOutdated is set.
 	Return, Retain bool
-	// Tell hears how many bytes are copied, and of how many; Stood how long the running
-	// guest has stood still for its new file.
+	// OnProgress receives the bytes copied and the total. OnDowntime receives how long a running
+	// guest was paused to switch files.
 	Tell  func(done, total int64)
 	Stood func(time.Duration)
 }
 
 const (
-	settleBound = 10 * time.Second       // for QEMU to let go of a file
-	settleTries = 5                      // to close files that no disk is any more
-	standBound  = 2 * time.Second        // for the rest of a copy while the guest stands still
-	copyLook    = 200 * time.Millisecond // between two looks at how far a copy is
+	settleBound = 10 * time.Second       // for QEMU to release a file
+	settleTries = 5                      // attempts to close files that are no longer disks
+	standBound  = 2 * time.Second        // to finish the copy while the guest is paused
+	copyLook    = 200 * time.Millisecond // between progress reports
 )
 
-// Moves are those of a guest's disks, one at a time.
+// Relocator relocates the disks of one guest, one at a time. Snapshots and restores also take its
+// reservation (TryBegin), so that they do not overlap with a relocation.
 type Moves struct {
 	side  *Side
 	guest *state.Guest
 
-	acting sync.Mutex // held by who moves a disk of the running guest, or ends a move
+	acting sync.Mutex // held while relocating a running guest's disk or cleaning up
 
 	mu      sync.Mutex
-	under   bool // one is under way
-	copying bool // of a guest that does not run
+	under   bool // the reservation is taken
+	copying bool // files are being written outside QEMU; do not sweep
 
-	background *background // the one under way, if no user waits for it
+	background *background // the current relocation, if it is preemptible
 }
 
-// Begin says whether no other disk of the guest is being moved; then End has to follow.
+// TryBegin preempts any background relocation and tries to reserve the guest's disks. If it returns
+// true, the caller must call End.
 func (s *Moves) Begin() bool {
 	s.Preempt()
 	s.mu.Lock()
@@ -67,7 +71,7 @@ func (s *Moves) Begin() bool {
 	return free
 }
 
-// End allows the next one.
+// End releases the reservation taken by TryBegin or TryBeginBackground.
 func (s *Moves) End() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -77,19 +81,20 @@ func (s *Moves) End() {
 	s.under, s.background = false, nil
 }
 
-// UnderWay says whether a disk of the guest is being moved.
+// IsBusy reports whether the guest's disks are reserved.
 func (s *Moves) UnderWay() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.under
 }
 
-// Move has a disk of the running guest go on in another file. Until that has everything,
-// which is one durable step, the disk stays where it is, whatever ends.
+// RelocateLive moves a disk of the running guest to another file. The switch is one durable step
+// after the copy is complete. If QEMU, the agent or the host dies before that step, the disk stays
+// in its old file.
 func (s *Moves) Move(ctx context.Context, m *state.Machine, r Relocation) error {
 	s.acting.Lock()
 	defer s.acting.Unlock()
-	if err := s.settle(ctx, m); err != nil { // what an earlier one has left
+	if err := s.settle(ctx, m); err != nil { // clean up after an earlier relocation
 		return err
 	}
 	err := s.create(ctx, r, "")
@@ -107,7 +112,7 @@ func (s *Moves) Move(ctx context.Context, m *state.Machine, r Relocation) error 
 	switch {
 	case is == r.To:
 		return s.reseal(r)
-	case gone && r.Return: // the next sweep deletes only what this move has made
+	case gone && r.Return: // the next sweep deletes only this relocation's files
 		return errors.New("the guest does not run here any more")
 	case gone:
 		return errors.Join(errors.New("the guest does not run here any more"), disk.Discard(r.To.Path))
@@ -117,9 +122,9 @@ func (s *Moves) Move(ctx context.Context, m *state.Machine, r Relocation) error 
 	return err
 }
 
-// exchange has the guest stand still, as for a checkpoint, until its disk is the new file.
-// It goes on only when QEMU has the file that is on record: else an agent that ended in
-// between would leave one of them without what was written since.
+// pivot pauses the guest, as for a checkpoint, and switches the disk to the new file. The guest
+// resumes only once QEMU uses the recorded file. Otherwise an agent crash in between could leave
+// one of the two files without the latest writes.
 func (s *Moves) exchange(ctx context.Context, m *state.Machine, r Relocation) error {
 	return m.Exclusive(ctx, func(ctx context.Context) (err error) {
 		doing, err := m.Doing(ctx)
@@ -145,7 +150,7 @@ func (s *Moves) exchange(ctx context.Context, m *state.Machine, r Relocation) er
 		if err := m.FinishDisk(bound, r.Disk); err != nil {
 			return err
 		}
-		still := func(now state.State) error { // else the files here may be a replica's by now
+		still := func(now state.State) error { // otherwise the files may be a replica by now
 			if now.Machine != m {
 				return vm.ErrStopped
 			}
@@ -155,8 +160,8 @@ func (s *Moves) exchange(ctx context.Context, m *state.Machine, r Relocation) er
 	})
 }
 
-// create makes the new file, with the content of an image if there is one. First it is on
-// record as one that may have to be deleted.
+// create creates the destination file and, if image is not empty, copies image into it. The file is
+// first recorded as unused, so that it is deleted after a crash.
 func (s *Moves) create(ctx context.Context, r Relocation, image string) (err error) {
 	path := r.To.Path
 	if r.Return {
@@ -183,14 +188,14 @@ func (s *Moves) create(ctx context.Context, r Relocation, image string) (err err
 	return disk.CopyAccess(path+state.OutdatedSuffix, path)
 }
 
-// relocate is how the disk becomes the new file. A file that was there before the guest is
-// its user's, and stays.
+// commitFunc returns the state update that switches the disk to the new file. The old file is
+// marked for deletion unless it is the user's own path= file.
 func (s *Moves) relocate(r Relocation) func(*records.Place) {
 	d := s.guest.Spec().Disks[r.Disk]
 	from := s.guest.Disk(d)
 	return func(p *records.Place) {
 		to := r.To
-		if to == s.guest.Layout.Disk(d, p.Replica) { // where it was made
+		if to == s.guest.Layout.Disk(d, p.Replica) { // back at its default path
 			to = vm.DiskFile{}
 		}
 		p.SetMoved(d.Name, to)
@@ -206,14 +211,14 @@ func (s *Moves) relocate(r Relocation) func(*records.Place) {
 	}
 }
 
-// found ends what an earlier agent has left of a move of a machine's disks.
+// recoverInterrupted cleans up a relocation that a previous agent left unfinished.
 func (s *Moves) found(ctx context.Context, m *state.Machine) {
-	if len(s.guest.Now().Place.Unused) == 0 || !s.acting.TryLock() { // who moves one has done it
+	if len(s.guest.Now().Place.Unused) == 0 || !s.acting.TryLock() { // a running relocation has already cleaned up
 		return
 	}
 	defer s.acting.Unlock()
 	if m.Adopted && s.guest.Spec().Protection.Level != vm.ProtectNone {
-		// QEMU answers nobody while it waits for writes that the mirrors hold back.
+		// QEMU's monitor blocks while it waits for writes that the mirrors hold back.
 		if err := s.side.detach(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
@@ -223,8 +228,8 @@ func (s *Moves) found(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// settle ends what is left of a move of the running guest's disks, lets it go on if it
-// stands still for that, and deletes the files that none of the disks is.
+// settle completes or rolls back an unfinished relocation of the running guest's disks. It resumes
+// the guest if the relocation paused it, and deletes the unused files.
 func (s *Moves) settle(ctx context.Context, m *state.Machine) error {
 	if len(s.guest.Now().Place.Unused) == 0 {
 		return nil
@@ -246,9 +251,9 @@ func (s *Moves) settle(ctx context.Context, m *state.Machine) error {
 	}
 }
 
-// goOn has these disks be in the files on record, and then the guest go on if it stands
-// still for that. It tries until QEMU does it, or is gone. An error may be about what QEMU
-// has open beside them.
+// settleAndResume makes QEMU use the recorded files for the given disks, then resumes the guest if
+// a relocation paused it. It retries until QEMU complies or exits. An error may only mean that QEMU
+// could not close a leftover file.
 func (s *Moves) goOn(ctx context.Context, m *state.Machine, disks ...int) (rest error) {
 	for _, i := range disks {
 		for {
@@ -276,7 +281,7 @@ func (s *Moves) goOn(ctx context.Context, m *state.Machine, disks ...int) (rest 
 	return errors.Join(rest, s.guest.WritePlace(func(p *records.Place) { p.Standing = false }))
 }
 
-// settleDisk has record and QEMU say the same of a disk, and says whether they do.
+// settleDisk makes the record and QEMU agree on the file of disk i, and reports whether they do.
 func (s *Moves) settleDisk(ctx context.Context, m *state.Machine, i int) (known bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, settleBound)
 	defer cancel()
@@ -286,7 +291,7 @@ func (s *Moves) settleDisk(ctx context.Context, m *state.Machine, i int) (known 
 	if is.Path == "" || is.Path == said.Path {
 		return is.Path != "", err
 	}
-	// It has what the guest writes.
+	// QEMU's file wins, because it has the guest's latest writes.
 	s.side.host.Journal.Record(events.Warning, "disk-elsewhere", name, fmt.Sprintf("disk %s of %s is in %s, and not in %s", d.Name, name, is.Path, said.Path))
 	failed := s.guest.WritePlace(func(p *records.Place) {
 		if p.SetMoved(d.Name, is); is.Path == d.Path {
@@ -305,7 +310,7 @@ func (s *Moves) sweep() {
 	}
 }
 
-// Sweep deletes what is left of moves of a guest that does not run.
+// Sweep deletes the files left over from relocations of a stopped guest, unless a copy is running.
 func (s *Moves) Sweep() {
 	s.mu.Lock()
 	copying := s.copying
@@ -315,10 +320,11 @@ func (s *Moves) Sweep() {
 	}
 }
 
-// ErrStarted says that a guest was started, or given away, while its disk was copied.
+// ErrStarted is returned when a guest is started or changes owner while its disks are read offline.
 var ErrStarted = errors.New("the guest was started, or moved to the other node, meanwhile")
 
-// still says whether the guest stays off for now, and is this node's.
+// checkStillStopped returns ErrStarted unless this node owns the guest, and the guest is stopped
+// and not about to start.
 func still(now state.State) error {
 	comes := now.Wanted() && time.Until(now.Hold) <= 0
 	if comes || now.Running() || now.Starting || !now.Mine() || now.Taking != nil || now.Gone {
@@ -327,8 +333,8 @@ func still(now state.State) error {
 	return nil
 }
 
-// MoveStopped has a disk of a guest that does not run be in another file. Whoever starts
-// the guest meanwhile does not wait: the disk stays where it is.
+// RelocateOffline moves a disk of a stopped guest to another file. It does not block a start of the
+// guest: the relocation then fails with ErrStarted and the disk stays in its old file.
 func (s *Moves) MoveStopped(ctx context.Context, r Relocation) error {
 	s.setCopying(true)
 	defer s.sweep()
@@ -369,9 +375,9 @@ func (s *Moves) reseal(r Relocation) error {
 	return s.guest.Ledger().Reseal(s.guest.Spec().Disks[r.Disk].Name)
 }
 
-// Beside makes files that are to become disks of the guest, whatever it does meanwhile. fill
-// writes them, and decides. What is no disk of the guest afterwards, and is not on record as
-// one that will be, is deleted.
+// StageFiles calls fill to write files that are to become disks of the guest, which may be running
+// or stopped. fill also commits the files. Afterwards any of paths that is neither a disk nor
+// recorded as a future disk is deleted.
 func (s *Moves) Beside(ctx context.Context, paths []string, fill func(context.Context) error) error {
 	s.acting.Lock()
 	defer s.acting.Unlock()

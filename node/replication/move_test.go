@@ -15,10 +15,10 @@ import (
 	"vmctl/vm"
 )
 
-// off is a guest that does not run, with a disk of 8 MiB that has a pattern.
+// stoppedGuest is a stopped guest with one 8 MiB disk that contains a pattern.
 type off struct {
 	*side
-	dir  string // where the disk is to go
+	dir  string // destination directory
 	from string
 }
 
@@ -41,7 +41,7 @@ func (s *off) relocation(format string) Relocation {
 	return Relocation{To: to, Size: 8 << 20, Tell: func(int64, int64) {}, Stood: func(time.Duration) {}}
 }
 
-// only says that there is one file of the disk, and that it is the one on record.
+// wantOnlyFile checks that want is the disk's recorded file and that no other file exists.
 func (s *off) only(t *testing.T, want string) {
 	t.Helper()
 	if is := s.guest.Disk(s.guest.Spec().Disks[0]).Path; is != want {
@@ -62,7 +62,8 @@ func (s *off) only(t *testing.T, want string) {
 	}
 }
 
-// TestMoveStopped: to another directory and format, and back to where it was made.
+// TestRelocateOffline relocates a disk to another directory and format, and back to its default
+// path.
 func TestMoveStopped(t *testing.T) {
 	s := newOff(t)
 	before, err := os.ReadFile(s.from)
@@ -88,7 +89,8 @@ func TestMoveStopped(t *testing.T) {
 	}
 }
 
-// TestMoveStoppedFails: the disk stays, and nothing is left, whatever comes between.
+// TestRelocateOfflineFails checks that a failed, canceled or preempted relocation leaves the disk
+// in place and no files behind.
 func TestMoveStoppedFails(t *testing.T) {
 	s := newOff(t)
 	gone := s.relocation(vm.FormatRaw)
@@ -110,7 +112,8 @@ func TestMoveStoppedFails(t *testing.T) {
 	s.only(t, s.from)
 }
 
-// TestSweep: what an agent that was killed has left of a move goes, and never the disk.
+// TestSweep checks that Sweep deletes the leftovers of an interrupted relocation, but never the
+// disk.
 func TestSweep(t *testing.T) {
 	s := newOff(t)
 	there := filepath.Join(s.dir, "web-disk0.raw")
@@ -119,7 +122,7 @@ func TestSweep(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := os.Mkdir(there+".undo", 0o700); err != nil { // it was a replica's
+	if err := os.Mkdir(there+".undo", 0o700); err != nil { // undo log of a former replica
 		t.Fatal(err)
 	}
 	if err := s.guest.WritePlace(func(p *records.Place) { p.Unused = []string{there, s.from} }); err != nil {
@@ -135,8 +138,8 @@ func TestSweep(t *testing.T) {
 	s.only(t, s.from)
 }
 
-// TestUsersFileStays: a disk that was a file before the guest was made is copied, and the
-// file left to its user.
+// TestRelocateKeepsUserFile checks that relocating a path= disk copies it and does not delete the
+// user's file.
 func TestUsersFileStays(t *testing.T) {
 	s := newOff(t)
 	users := filepath.Join(t.TempDir(), "mine.raw")

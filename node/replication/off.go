@@ -19,19 +19,19 @@ import (
 	"vmctl/vm/disk"
 )
 
-// offPatience is how long a copy may get nowhere until it is given up: links come back,
-// and it goes on where it was.
+// offlineStallTimeout is how long an offline copy may make no progress before it fails. A dropped
+// connection is retried, and the copy continues where it stopped.
 const offPatience = 10 * time.Second
 
-// CopyOff completes the peer's replica of a guest that is off. The caller sees to it that
-// nobody starts the guest or changes its disks meanwhile. After nil the replica counts.
-// tell hears how far it is.
+// SyncOffline resyncs the peer's replica of a stopped guest. The replica is in sync if it returns
+// nil. The caller must prevent the guest from starting and its disks from changing in the meantime.
 func (s *Side) CopyOff(ctx context.Context, tell func(mirror.State)) error {
-	// What counted is of no use to a user who wants the guest to start in the middle.
+	// Mark the replica outdated first: the user may start the guest before the copy is complete.
 	if err := s.detach(ctx); err != nil {
 		return err
 	}
-	// The disks of a guest that never ran are an owner's too, and must not pass for a replica's.
+	// Even the disks of a guest that never ran are an owner's disks and must not be mistaken for a
+	// replica.
 	if now := s.guest.Now(); now.Place.Epoch == 0 {
 		if err := s.guest.WritePlace(func(p *records.Place) { p.Epoch = now.Epoch }); err != nil {
 			return err
@@ -52,7 +52,7 @@ func (s *Side) CopyOff(ctx context.Context, tell func(mirror.State)) error {
 	return s.guest.Attach(ctx, s.host.Runner.Core)
 }
 
-// copyDisks compares all disks with the replica's, over as many links as it takes.
+// copyDisks resyncs all disks with the replica, reconnecting as often as necessary.
 func (s *Side) copyDisks(ctx context.Context, sizes []records.DiskSize, tell func(mirror.State)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -63,12 +63,12 @@ func (s *Side) copyDisks(ctx context.Context, sizes []records.DiskSize, tell fun
 		Guest: s.guest.ID, Epoch: s.guest.Now().Epoch, Outdated: true, Degrade: s.detach,
 		Rate: s.Pacer.diskRate, Ledger: s.guest.Ledger(),
 		InSync: func(ctx context.Context) error {
-			copier.AwaitGeneration(ctx) // or the way back would compare everything
+			copier.AwaitGeneration(ctx) // otherwise migrating back needs a full resync
 			whole()
 			return nil
 		},
 	}
-	dir, err := os.MkdirTemp(s.host.Place.Runtime, "t-") // what a killed agent leaves of it, the next one removes
+	dir, err := os.MkdirTemp(s.host.Place.Runtime, "t-") // after a crash the next agent removes it
 	if err != nil {
 		return err
 	}
@@ -109,7 +109,8 @@ func (s *Side) copyDisks(ctx context.Context, sizes []records.DiskSize, tell fun
 	}
 }
 
-// openOff has the peer prepare its replica, and copies over that link until it is lost.
+// connectOffline has the peer prepare its replica, then copies over that connection until it
+// closes. With a nil copier it only prepares the replica.
 func (s *Side) openOff(ctx context.Context, sizes []records.DiskSize, copier *mirror.Replicator) error {
 	if err := compare(ctx, s); err != nil {
 		return err
@@ -132,7 +133,7 @@ func (s *Side) openOff(ctx context.Context, sizes []records.DiskSize, copier *mi
 	return copier.Attach(ctx, conn, peerOf(answer))
 }
 
-// shown is a disk of a guest that is off, as the copier reads it.
+// offlineDisk is a read-only NBD connection to a disk of a stopped guest.
 type shown struct {
 	*nbd.Client
 	ended <-chan error
@@ -140,7 +141,8 @@ type shown struct {
 
 func (s shown) Close() error { return errors.Join(s.Client.Close(), <-s.ended) }
 
-// show opens a disk for reading, whatever its format. shared: the guest may be started.
+// openOfflineDisk serves a disk of any format with qemu-nbd and connects to it for reading. If
+// shared is set, the guest can still be started while the disk is open.
 func (s *Side) show(ctx context.Context, d vm.Disk, socket string, shared bool) (opened shown, err error) {
 	if err := s.host.Runner.Vet(s.guest, d); err != nil {
 		return opened, err

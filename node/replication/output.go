@@ -15,37 +15,38 @@ import (
 	"vmctl/vm"
 )
 
-// alarmOutput: the guest cannot send anything, or what it sends is not held.
+// alarmOutput is raised when output buffering fails: the guest's packets are lost or leave
+// unbuffered.
 const alarmOutput = "output-not-held"
 
-// freeBound is how long QEMU may take to let the guest send by itself as the agent ends.
+// bypassTimeout limits how long QEMU may take to bypass the gate when the agent shuts down.
 const freeBound = 2 * time.Second
 
-// flushBound is how long QEMU may take for what waits in a gate that is not wanted any more.
+// flushTimeout limits how long QEMU may take to send the packets buffered in a gate that is being
+// removed.
 const flushBound = time.Second
 
-// shortGate is a gate that QEMU has closed so soon after it was put there that something is
-// wrong.
+// minGateLifetime is the time within which a gate closed by QEMU indicates a persistent fault.
 const shortGate = time.Second
 
-// gateBound is how long a guest's replica waits for the gate before its cards, to count.
+// gateTimeout limits how long Hold waits for a gate on the guest's NICs. The replica cannot be in
+// sync without one.
 const gateBound = 10 * time.Second
 
-// Output is what a guest sends. With protection ft it is held while the peer could take the
-// guest back to an earlier moment:
-//
-//   - from before the first checkpoint that the peer may resume, until the lease core says
-//     that nobody takes the guest over, because its replica is outdated;
-//   - with `degraded: hold` always.
+// OutputBuffer buffers a guest's outgoing packets in a vm.Gate. With protection level ft, packets
+// are held whenever a failover could roll the guest back:
+//   - from before the first checkpoint that the peer could resume, until the lease core confirms
+//     that the replica is outdated and no failover can happen;
+//   - with `degraded: hold`, always.
 type Output struct {
 	side *Side
 
 	mu     sync.Mutex
-	gate   *vm.Gate // nil: QEMU drops what the guest sends, if it ever had one
-	linked bool     // checkpoints are taken
+	gate   *vm.Gate // if nil, QEMU drops the packets of a guest that ever had a gate
+	linked bool     // checkpoints are being taken
 	open   bool
-	marked uint64 // the last checkpoint that was taken behind the closed gate; 0: none
-	safe   bool   // the peer has such a one, and so all that has left
+	marked uint64 // last checkpoint taken with the gate closed; 0 if none
+	safe   bool   // the peer has such a checkpoint, which covers all released output
 }
 
 var _ checkpoint.StrictOutput = (*Output)(nil)
@@ -78,7 +79,7 @@ func (o *Output) holds() bool {
 	return now.Holds()
 }
 
-// budget is what it may cost to hold it.
+// budget returns the latency and slowdown that output buffering may cause.
 func (o *Output) budget() checkpoint.Budget {
 	if !o.holds() {
 		return checkpoint.Budget{}
@@ -105,7 +106,7 @@ func (o *Output) Mark(n uint64) (held bool) {
 func (o *Output) Release(n uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	// A replica that does not count is not taken over: a later checkpoint lets it out.
+	// The peer cannot fail over to an outdated replica, so a later checkpoint releases the output.
 	if o.gate == nil || o.Strict() && !o.side.guest.Now().Attached {
 		return
 	}
@@ -113,7 +114,7 @@ func (o *Output) Release(n uint64) {
 	o.safe = o.safe || n == o.marked
 }
 
-// Strict says that nothing is to leave while the guest is unprotected.
+// Strict reports whether all output is blocked while the guest is unprotected (`degraded: hold`).
 func (o *Output) Strict() bool {
 	p := o.side.guest.Spec().Protection
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
@@ -133,20 +134,21 @@ func (o *Output) at() *vm.Gate {
 	return o.gate
 }
 
-// unlink says that no more checkpoints are taken, and the link to the peer is gone.
+// onDisconnected records that the connection to the peer is gone and checkpoints have stopped.
 func (o *Output) unlink() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.linked = false
 }
 
-// outdated has everything leave at once while nobody can take the guest back, or nothing if
-// its user wants that.
+// onReplicaOutdated stops buffering output while failover is impossible. With `degraded: hold` it
+// blocks all output instead.
 func (o *Output) outdated(epoch uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	out := !o.Strict()
-	// Asked for with the lock: a link that has the replica count takes that first.
+	// isOutdatedIn must be checked under the lock: a new connection calls Hold, which takes the
+	// lock, before it marks the replica in sync.
 	if o.linked || o.open == out || out && !o.side.detachedIn(epoch) {
 		return
 	}
@@ -155,7 +157,7 @@ func (o *Output) outdated(epoch uint64) {
 	case o.gate == nil:
 	case out:
 		o.gate.Open()
-	default: // its user wants that from now on
+	default: // the user has just switched to `degraded: hold`
 		o.gate.Hold()
 	}
 }
@@ -166,7 +168,8 @@ func (o *Output) opened() bool {
 	return o.open
 }
 
-// join puts a new gate before the guest's cards, unless there is one since it went on.
+// attachGate installs a gate on the guest's NICs. It reuses the gate that was installed when the
+// guest resumed, if there is one.
 func (o *Output) join(ctx context.Context, m *state.Machine) (gate *vm.Gate, err error) {
 	if gate, m.Gate = m.Gate, nil; gate == nil {
 		if gate, err = vm.Hold(ctx, m.Machine); err != nil {
@@ -181,7 +184,8 @@ func (o *Output) join(ctx context.Context, m *state.Machine) (gate *vm.Gate, err
 	return gate, nil
 }
 
-// leave takes the gate away again. What waits is let out if it is not to be held any more.
+// detachGate closes the gate. If buffering is no longer wanted, it first releases the buffered
+// packets.
 func (o *Output) leave(ctx context.Context, gate *vm.Gate) error {
 	o.mu.Lock()
 	o.gate, o.marked, o.safe = nil, 0, false
@@ -194,10 +198,11 @@ func (o *Output) leave(ctx context.Context, gate *vm.Gate) error {
 	return gate.Close()
 }
 
-// follow keeps a gate before the guest's cards while what it sends is to be held.
+// run keeps a gate on the guest's NICs whenever output buffering is wanted, until QEMU exits or ctx
+// is canceled.
 func (o *Output) follow(ctx context.Context, m *state.Machine) {
 	defer o.end(ctx, m)
-	put := m.Adopted || m.Gate != nil // by an earlier agent, perhaps
+	put := m.Adopted || m.Gate != nil // a previous agent may have installed one
 	for ctx.Err() == nil {
 		if _, ended := m.Ended(); ended {
 			return
@@ -208,7 +213,7 @@ func (o *Output) follow(ctx context.Context, m *state.Machine) {
 			continue
 		}
 		if put {
-			if m.Gate != nil { // its user has just chosen another level
+			if m.Gate != nil { // the user has just changed the protection level
 				_ = m.Gate.Close()
 				m.Gate = nil
 			}
@@ -224,7 +229,7 @@ func (o *Output) follow(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// hold puts a gate before the guest's cards, until QEMU closes it or it is not wanted.
+// runGate installs a gate and operates it until QEMU closes it or buffering is no longer wanted.
 func (o *Output) hold(ctx context.Context, m *state.Machine) {
 	guest, alarms := o.side.guest, o.side.host.Alarms
 	o.outdated(m.Epoch)
@@ -238,7 +243,7 @@ func (o *Output) hold(ctx context.Context, m *state.Machine) {
 		return
 	}
 	alarms.Set(alarmOutput, guest.Name(), false, "")
-	if !reflect.DeepEqual(nics, m.Spec().NICs) { // they changed while renew had no gate to close
+	if !reflect.DeepEqual(nics, m.Spec().NICs) { // the NICs changed while renewGate had no gate to close
 		_ = gate.Close()
 	}
 	joined := time.Now()
@@ -256,12 +261,13 @@ func (o *Output) hold(ctx context.Context, m *state.Machine) {
 	if err := o.leave(ctx, gate); err != nil {
 		guest.Log.Warn("cannot close the way of the guest's output", "error", err)
 	}
-	if wanted.Err() == nil && time.Since(joined) < shortGate { // it would be lost again at once
+	if wanted.Err() == nil && time.Since(joined) < shortGate { // a new gate would probably break at once, too
 		task.Pause(ctx, firstRetry)
 	}
 }
 
-// steer opens and closes the gate as the lease core and the user decide, until no gate is wanted.
+// controlGate opens and closes the gate according to the replica's state and the user's settings.
+// It returns when buffering is no longer wanted.
 func (o *Output) steer(ctx context.Context, epoch uint64) {
 	var told int64
 	for ctx.Err() == nil {
@@ -270,7 +276,7 @@ func (o *Output) steer(ctx context.Context, epoch uint64) {
 			return
 		}
 		o.outdated(epoch)
-		if dropped := o.Dropped(); dropped > 2*told { // few lines, however long it lasts
+		if dropped := o.Dropped(); dropped > 2*told { // log only when the count has doubled
 			told = dropped
 			o.side.guest.Log.Warn("the guest sends more than can be held; packets are dropped", "bytes", dropped)
 		}
@@ -282,7 +288,7 @@ func (o *Output) steer(ctx context.Context, epoch uint64) {
 	}
 }
 
-// Dropped is how many bytes have found the present gate full.
+// DroppedBytes returns how many bytes the current gate has dropped because it was full.
 func (o *Output) Dropped() (dropped int64) {
 	if gate := o.at(); gate != nil {
 		_, dropped = gate.Held()
@@ -290,7 +296,8 @@ func (o *Output) Dropped() (dropped int64) {
 	return dropped
 }
 
-// end leaves the guest a way out until the next agent comes, if nobody can take it back.
+// onStop bypasses an open gate, so that the guest can send while no agent is running. That is safe
+// because the gate is only open while failover is impossible.
 func (o *Output) end(ctx context.Context, m *state.Machine) {
 	guest := o.side.guest
 	o.side.host.Alarms.Set(alarmOutput, guest.Name(), false, "")
@@ -304,8 +311,9 @@ func (o *Output) end(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// Delay is how long what the guest sends was held lately; held: it is at present, and the peer
-// has all that left before.
+// Delay returns the recent buffering delay of the guest's packets. held reports whether output is
+// being buffered and the peer has a checkpoint that covers all released output. If held is false,
+// the delays are zero.
 func (o *Output) Delay() (median, p99 time.Duration, held bool) {
 	o.mu.Lock()
 	gate, safe := o.gate, o.safe

@@ -19,7 +19,7 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// idleGuard is the guard of a QEMU whose end is never written down.
+// idleGuard is a stub guard that never records QEMU's exit.
 type idleGuard struct {
 	vm.Guard
 	dead chan struct{}
@@ -34,12 +34,12 @@ func (idleGuard) Status(context.Context) (guard.Status, error) {
 	return guard.Status{Deadline: guard.Forever}, nil
 }
 
-// gated is a guest with protection ft and one card, and QEMU's side of that.
+// gatedGuest is a guest with protection level ft and one NIC, together with a fake of QEMU's side.
 type gated struct {
 	*side
 	t       *testing.T
 	server  *qmptest.Machine
-	dead    chan struct{} // of its guard
+	dead    chan struct{} // close to signal QEMU's death
 	machine *state.Machine
 	out, in net.Listener
 }
@@ -97,7 +97,7 @@ func (g *gated) until(what string, is func() bool) {
 	}
 }
 
-// TestOutputAlarmEnds: the alarm about the gate ends when no gate is wanted.
+// TestOutputAlarmClears checks that the output alarm clears when buffering is no longer wanted.
 func TestOutputAlarmEnds(t *testing.T) {
 	g := newGated(t)
 	g.must(g.in.Close())
@@ -110,15 +110,15 @@ func TestOutputAlarmEnds(t *testing.T) {
 	g.until("the alarm ends", func() bool { return len(g.host.Alarms.List()) == 0 })
 }
 
-// join follows the guest, and waits for its gate.
+// startAndAwaitGate runs the output buffer and waits until it has a gate.
 func (g *gated) join() {
 	g.t.Helper()
 	g.follow()
 	g.until("there is a gate", func() bool { return g.Output.at() != nil })
 }
 
-// TestHeldOnceThePeerHasAll: output counts as held when the peer has all that went past the
-// gate, and not while that is open.
+// TestHeldOnlyOncePeerCoversOutput checks that output counts as held only when the peer has a
+// checkpoint that covers all released output, and never while the gate is open.
 func TestHeldOnceThePeerHasAll(t *testing.T) {
 	g := newGated(t)
 	check := func(when string, want bool) {
@@ -152,7 +152,8 @@ func TestHeldOnceThePeerHasAll(t *testing.T) {
 	check("the peer has the next", true)
 }
 
-// TestDegradedHoldsAtOnce: the user's choice does not wait for the end of a resync.
+// TestDegradedModeAppliesImmediately checks that a change of the degraded setting does not wait for
+// the resync to end.
 func TestDegradedHoldsAtOnce(t *testing.T) {
 	g := newGated(t)
 	g.guest.Change(func(s *state.State) { s.Detached = true })
@@ -163,7 +164,8 @@ func TestDegradedHoldsAtOnce(t *testing.T) {
 	g.until("all leaves", g.Output.opened)
 }
 
-// TestTrialSilencesNobody: `degraded: hold` says nothing about a guest with protection resume.
+// TestOverheadTestIgnoresDegradedHold checks that `degraded: hold` does not block a guest with
+// protection level resume while the overhead of ft is being measured.
 func TestTrialSilencesNobody(t *testing.T) {
 	g := newGated(t)
 	g.set(vm.ProtectResume, vm.DegradedHold)
@@ -173,8 +175,8 @@ func TestTrialSilencesNobody(t *testing.T) {
 	}
 }
 
-// TestSilentThoughOpenBefore: a guest that is to be silent gets a closed gate, whatever was
-// decided at another level.
+// TestDegradedHoldClosesOpenGate checks that `degraded: hold` starts with a closed gate, even if
+// output was unbuffered at the previous protection level.
 func TestSilentThoughOpenBefore(t *testing.T) {
 	g := newGated(t)
 	g.set(vm.ProtectRestart, "")
@@ -187,7 +189,8 @@ func TestSilentThoughOpenBefore(t *testing.T) {
 	}
 }
 
-// TestHeldLeavesWithTheGate: what waits as ft or a trial ends is not lost.
+// TestBufferedPacketsFlushedOnGateRemoval checks that buffered packets are not lost when ft or an
+// overhead measurement ends.
 func TestHeldLeavesWithTheGate(t *testing.T) {
 	g := newGated(t)
 	g.join()
@@ -207,8 +210,8 @@ func TestHeldLeavesWithTheGate(t *testing.T) {
 	}
 }
 
-// TestSilentUntilReplicaCounts: with `degraded: hold` a checkpoint lets nothing out unless the
-// peer would take the guest over.
+// TestDegradedHoldBlocksUntilInSync checks that with `degraded: hold` a checkpoint releases no
+// output unless the peer could fail over to it.
 func TestSilentUntilReplicaCounts(t *testing.T) {
 	g := newGated(t)
 	g.set(vm.ProtectFT, vm.DegradedHold)
@@ -228,7 +231,8 @@ func TestSilentUntilReplicaCounts(t *testing.T) {
 	}
 }
 
-// TestNoOutputAlarmAtTheEnd: a QEMU that ends closes its gate before anybody knows of its end.
+// TestNoOutputAlarmOnQEMUExit checks that no alarm is raised when an exiting QEMU closes its gate
+// before the exit is known.
 func TestNoOutputAlarmAtTheEnd(t *testing.T) {
 	g := newGated(t)
 	g.server.Kill()

@@ -13,7 +13,7 @@ import (
 	"vmctl/vm"
 )
 
-// deciding is a lease core that says at once what was decided about the replica.
+// confirmingCore is a fake lease core that immediately confirms each change of the replica's state.
 type deciding struct{ guest *state.Guest }
 
 func (d deciding) Tell(event ha.Event) {
@@ -22,7 +22,8 @@ func (d deciding) Tell(event ha.Event) {
 	}
 }
 
-// comparing is a peer that is reached, and has begun to make the replica anew.
+// resyncingPeer is a reachable fake peer. It calls begun when a resync is about to start, then
+// fails.
 type comparing struct {
 	silentPeer
 	begun func()
@@ -33,8 +34,9 @@ func (c *comparing) Compare(context.Context) error {
 	return errors.New("cut off")
 }
 
-// TestHeardWhileReplicaIsMadeAnew: as long as the replica does not count, nobody can take back
-// what the guest sends, and it need not wait for that: a resync may take hours.
+// TestOutputUnbufferedDuringResync checks that output is not buffered during a resync, which may
+// take hours, unless `degraded: hold` is set. No failover can roll the guest back while the replica
+// is outdated.
 func TestHeardWhileReplicaIsMadeAnew(t *testing.T) {
 	for degraded, want := range map[string]bool{vm.DegradedRun: true, vm.DegradedHold: false} {
 		t.Run(degraded, func(t *testing.T) {
@@ -64,8 +66,8 @@ func TestHeardWhileReplicaIsMadeAnew(t *testing.T) {
 	}
 }
 
-// TestHeldSinceReplicaCounts: whoever has just seen that the replica did not count lets nothing
-// out that a takeover could take back by then.
+// TestStaleOutdatedStateDoesNotOpenGate checks that onReplicaOutdated does not open the gate when
+// it races with a replica that becomes in sync.
 func TestHeldSinceReplicaCounts(t *testing.T) {
 	s := newSide(t)
 	for range 20_000 {
@@ -76,7 +78,7 @@ func TestHeldSinceReplicaCounts(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.guest.Note(func(now *state.State) { now.Detached = false })
-		s.Output.unlink() // the link is lost, and its replica counts
+		s.Output.unlink() // the link is lost while the replica is in sync
 		if <-done; s.Output.opened() {
 			t.Fatal("what the guest sends leaves")
 		}

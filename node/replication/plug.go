@@ -11,12 +11,13 @@ import (
 	"vmctl/vm"
 )
 
-// plugBound bounds a change of hardware, with what the guest takes to let go of some.
+// hotplugTimeout limits a hardware change, including the time the guest takes to release a device.
 const plugBound = 5 * time.Minute
 
-// Plug has the running guest become the machine of another spec, which is on record afterwards.
-// What goes is gone before the record says so, and what comes is there after that: whoever finds the
-// guest in between only has to add what it lacks. The caller holds Op.
+// Hotplug changes the running guest's hardware to match the spec to, and stores that spec. Devices
+// are removed before the spec is stored and added afterwards, so recovery from a crash only has to
+// add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's Op
+// lock.
 func (s *Side) Plug(ctx context.Context, m *state.Machine, to vm.Spec) error {
 	return s.between(ctx, m, "its hardware has changed; the replica is outdated until its next resync", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, plugBound)
@@ -48,7 +49,8 @@ func (s *Side) Plug(ctx context.Context, m *state.Machine, to vm.Spec) error {
 	})
 }
 
-// complete gives an adopted guest what an earlier agent did not get to. It has no mirrors then.
+// completeHotplug adds the devices that a previous agent did not get to add to an adopted guest. A
+// guest in that state has no mirrors.
 func (s *Side) complete(ctx context.Context, m *state.Machine) {
 	if m == nil || !m.Adopted || s.guest.Now().Protector != nil {
 		return
@@ -61,7 +63,8 @@ func (s *Side) complete(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// renew has a gate made for the cards that the guest has at present.
+// renewGate closes the current gate and waits until it is detached, so that run creates a new gate
+// for the guest's current NICs.
 func (o *Output) renew(ctx context.Context) {
 	gate := o.at()
 	if gate == nil {

@@ -11,8 +11,8 @@ func TestRPOWatch(t *testing.T) {
 	good, bad := time.Second, 6*time.Second
 	for _, test := range []struct {
 		name string
-		rpo  []time.Duration // one a second
-		want string          // + alarm, - none
+		rpo  []time.Duration // one sample per second
+		want string          // per sample: + raised, - clear
 	}{
 		{"always good", []time.Duration{good, bound, good}, "---"},
 		{"one bad moment", []time.Duration{good, bad, bad, good, bad, bad, bad, good}, "--------"},
@@ -34,8 +34,8 @@ func TestRPOWatch(t *testing.T) {
 	}
 }
 
-// TestRPOTextAgrees: an alarm that still stands does not name a checkpoint that is new
-// enough.
+// TestRPOTextNamesWorstAge checks that a raised alarm does not cite a checkpoint age that is within
+// the limit.
 func TestRPOTextAgrees(t *testing.T) {
 	const bound = 2500 * time.Millisecond
 	var w rpoWatch

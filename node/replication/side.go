@@ -27,7 +27,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Host is what the guests of a node share on this side.
+// PrimaryHost holds the node-wide dependencies that all primaries share.
 type Host struct {
 	Runner  *run.Runner
 	DB      *store.DB
@@ -36,68 +36,71 @@ type Host struct {
 	Peer    Peer
 	Trials  *Trials
 	Place   vm.Place
-	Share   *replica.Share    // the guests' way to the peer
-	Turns   *checkpoint.Turns // in which they stand still
-	// Room is how many bytes of memory this host can spare for a guest's dirty pages.
+	Share   *replica.Share    // shares the link to the peer among guests
+	Turns   *checkpoint.Turns // staggers the guests' pauses
+	// SpareMemory returns how many bytes of RAM this host can spare for a guest's dirty pages.
 	Room func(g *state.Guest) int64
-	// Ends says whether the agent is about to end: alarms are left to the next one.
+	// IsShuttingDown reports whether the agent is shutting down. Alarms then stay raised for the
+	// next agent.
 	Ends func() bool
-	// Late is the age from which a guest's newest checkpoint is an alarm, by its interval.
+	// RPOLimit returns the checkpoint age above which a guest with the given checkpoint interval
+	// raises an alarm.
 	Late func(guest string, interval time.Duration) time.Duration
 }
 
-// Peer is the other node, as far as replication needs it.
+// Peer is what replication needs from the other node.
 type Peer interface {
 	Dial(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error)
-	// Compare has both nodes know the same of their guests.
+	// SyncRecords synchronizes the guest records of both nodes.
 	Compare(ctx context.Context) error
-	// Heard says whether the lease core hears it.
+	// IsReachable reports whether the lease core receives the peer's heartbeats.
 	Heard() bool
-	// Said is its last word about itself.
+	// AdvertisedInfo returns what the peer last advertised about itself.
 	Said() cluster.Info
 }
 
-// Side is this node's side of one guest that it owns.
+// Primary replicates one guest to the peer while this node owns the guest.
 type Side struct {
-	Moves    *Moves // of the guest's disks
+	Moves    *Moves
 	Instants *Instants
 	Pacer    Pacer
-	Output   *Output // of the guest
+	Output   *Output
 
 	guest *state.Guest
 	host  *Host
-	disks []records.DiskSize // as the guest sees them; Keep's
-	kind  string             // of the level that the protector was made for; Keep's
+	disks []records.DiskSize // virtual sizes; owned by Replicate
+	kind  string             // replicationMode of the current protector; owned by Replicate
 	wish  wish
 	dirty dirtyLogs
-	// quiesced is set if the last protector has handed the guest over; Keep's, and then Ended's.
+	// quiesced is set if the last protector completed a switchover. Replicate owns the field, and
+	// RecordExit does after Replicate has returned.
 	quiesced bool
-	delays   atomic.Bool // QEMU waits after the guest's shutdown
-	// background is the verification that no user waits for; nil: none runs.
+	delays   atomic.Bool // QEMU stays alive after the guest's shutdown
+	// backgroundVerify is the running background verification, or nil.
 	background atomic.Pointer[background]
 
 	mu   sync.Mutex
-	lost string // why replication stopped last; empty: the replica was complete since
+	lost string // why replication last stopped; empty if the replica was in sync since
 }
 
-// New is the side of a guest that nobody protects yet.
+// NewPrimary returns the primary for a guest. Replication starts with Replicate.
 func New(host *Host, guest *state.Guest) *Side {
 	s := &Side{Pacer: Pacer{guest}, guest: guest, host: host, wish: wish{guest: guest}}
 	s.Moves, s.Instants, s.Output = &Moves{side: s, guest: guest}, &Instants{side: s, guest: guest, host: host}, &Output{side: s}
 	return s
 }
 
-// Back-off between two attempts to reach the peer's replica.
+// Range of the backoff between attempts to connect to the peer's replica.
 const (
 	firstRetry = 200 * time.Millisecond
 	lastRetry  = 5 * time.Second
 )
 
-// Keep keeps the running guest's replica on the peer up to date, as long as the guest
-// runs here, at the level its user wants at the time. Between two protectors its disks
-// have no mirrors: then its hardware changes.
+// Replicate keeps the running guest's replica in sync at the currently configured protection level,
+// until ctx is canceled. A level change or a reconfiguration replaces the protector.
+// Reconfigurations are applied in between, while the disks have no mirrors.
 func (s *Side) Keep(ctx context.Context, m *state.Machine) {
-	defer s.End() // an adopted machine has a protector, also if ctx has ended already
+	defer s.End() // an adopted machine has a protector even if ctx is already canceled
 	defer s.endAlarms(alarmTracking)
 	s.complete(ctx, m)
 	s.Instants.endLeft(ctx, m)
@@ -111,8 +114,8 @@ func (s *Side) Keep(ctx context.Context, m *state.Machine) {
 		s.agreeOnSizes(ctx, m)
 		level := s.level()
 		if s.guest.Now().Protector != nil && (s.kind != kindOf(level) || level == vm.ProtectNone) {
-			// The level changed while the guest was adopted, or the agent before was killed
-			// before it had taken the mirrors down. stopMirror reports a failure itself.
+			// The level changed during adoption, or the previous agent was killed before it had
+			// stopped the mirrors. stopMirror reports its own failure.
 			_ = s.stopMirror(ctx)
 			s.End()
 		}
@@ -143,7 +146,7 @@ func (s *Side) Keep(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// kindOf is the same for levels that differ only in what becomes of the guest's output.
+// replicationMode maps protection levels that differ only in output buffering to the same value.
 func kindOf(level string) string {
 	if level == vm.ProtectFT {
 		return vm.ProtectResume
@@ -151,8 +154,8 @@ func kindOf(level string) string {
 	return level
 }
 
-// firstSteps is how long a guest that goes on here has the processors before its memory is
-// copied: its clients wait for it just then.
+// resumeGracePeriod is how long a guest that has just resumed here gets the CPUs to itself before
+// its memory is copied. Its clients are waiting for it at that moment.
 const firstSteps = 300 * time.Millisecond
 
 func letBegin(ctx context.Context, m *state.Machine) {
@@ -166,7 +169,8 @@ func (s *Side) level() string {
 	return now.Level()
 }
 
-// settleUnprotected lets a guest that was adopted without protection go on.
+// runUnprotected marks the guest as unreplicated, resumes it if a previous agent left it paused,
+// and blocks until ctx is canceled.
 func (s *Side) settleUnprotected(ctx context.Context, m *state.Machine) {
 	s.guest.Change(func(s *state.State) { s.Phase, s.Reason = state.Unreplicated, "" })
 	if len(s.guest.Now().Place.Sizes) > 0 && ctx.Err() == nil { // the next agent need not look for mirrors
@@ -182,8 +186,8 @@ func (s *Side) settleUnprotected(ctx context.Context, m *state.Machine) {
 	<-ctx.Done()
 }
 
-// End closes what serves the mirrors. QEMU has ended, runs on for the
-// next agent, or has no mirror any more.
+// CloseProtector closes the protector that serves the mirrors, if there is one. Call it only when
+// QEMU has exited, is being left to the next agent, or has no mirrors any more.
 func (s *Side) End() {
 	protector := s.guest.Now().Protector
 	if protector == nil {
@@ -197,12 +201,12 @@ func (s *Side) End() {
 	}
 }
 
-// protectWhile protects the guest until ctx ends.
+// runProtected replicates the guest until ctx is canceled, reconnecting with backoff.
 func (s *Side) protectWhile(ctx context.Context, m *state.Machine) {
 	defer s.endAlarms(alarmProtection, alarmResync, alarmCheckpoint)
 	defer s.setFailing("")
 	name := s.guest.Name()
-	s.Instants.once.Lock() // two would number the guest's pauses
+	s.Instants.once.Lock() // only one party at a time may number the guest's pauses
 	protector, err := s.protectorOf(ctx, m)
 	s.Instants.once.Unlock()
 	if err != nil {
@@ -223,13 +227,12 @@ func (s *Side) protectWhile(ctx context.Context, m *state.Machine) {
 			mirrored = err == nil
 		}
 		if mirrored {
-			s.Output.outdated(m.Epoch) // a resync, and the first checkpoint, may take long
+			s.Output.outdated(m.Epoch) // the resync and the first checkpoint may take long
 			err = s.protectOnce(ctx, m, protector)
 			s.Output.unlink()
 		}
-		// A QEMU that has ended has written nothing since its last acknowledged write: the
-		// replica is what it was, and an owner who outdates it for that could not hand the
-		// guest over any more.
+		// An exited QEMU has written nothing since its last acknowledged write, so the replica is
+		// still valid. Marking it outdated now would prevent a switchover.
 		if errors.Is(err, checkpoint.ErrHandedOver) || m.Dying(ctx, err) {
 			<-ctx.Done()
 		}
@@ -240,7 +243,8 @@ func (s *Side) protectWhile(ctx context.Context, m *state.Machine) {
 			retry = firstRetry
 		}
 		failed = s.countFailure(failed, err, silent, time.Now())
-		// Writes may have gone past a mirror that failed. A new mirror has them compared.
+		// Writes may have bypassed a failed mirror. Starting a new mirror makes the resync compare
+		// them.
 		mirrored = mirrored && !errors.Is(err, vm.ErrMirror)
 		if err := s.detach(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
@@ -254,7 +258,7 @@ func (s *Side) protectWhile(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// detach makes the peer's replica durably outdated.
+// markOutdated durably marks the peer's replica as outdated.
 func (s *Side) detach(ctx context.Context) error { return s.guest.Detach(ctx, s.host.Runner.Core) }
 
 func (s *Side) noteLost(err error) {
@@ -269,7 +273,7 @@ func (s *Side) noteLost(err error) {
 	}
 }
 
-// setLost notes why replication has stopped, and returns what was noted before.
+// setStopReason records why replication stopped and returns the previous reason.
 func (s *Side) setLost(reason string) (before string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -277,16 +281,16 @@ func (s *Side) setLost(reason string) (before string) {
 	return before
 }
 
-// lostBefore is why replication stopped last; empty: the replica was complete since.
+// lastStopReason returns why replication last stopped, or "" if the replica has been in sync since.
 func (s *Side) lostBefore() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lost
 }
 
-// begins sets the phase of a new attempt. Why an earlier one failed is not told any more,
-// unless the peer is still silent. That a disk was made larger is: the replica does not
-// count because of it.
+// beginAttempt sets the phase for a new attempt. It clears the failure reason of the previous
+// attempt unless the peer is still unreachable. Other reasons, such as a disk resize, stay because
+// they explain why the replica is outdated.
 func (s *Side) begins(phase state.Phase) {
 	lost, answers := s.lostBefore(), phase == state.Resync || s.host.Peer.Heard()
 	s.guest.Change(func(s *state.State) {
@@ -296,8 +300,7 @@ func (s *Side) begins(phase state.Phase) {
 	})
 }
 
-// rest waits before the next attempt. A peer that was silent and is heard again is tried
-// at once.
+// waitBeforeRetry waits for delay. It returns true early if an unreachable peer becomes reachable.
 func (s *Side) rest(ctx context.Context, span time.Duration, silent bool) (back bool) {
 	ctx, cancel := context.WithTimeout(ctx, span)
 	defer cancel()
@@ -312,7 +315,7 @@ func (s *Side) rest(ctx context.Context, span time.Duration, silent bool) (back 
 	return false
 }
 
-// withoutNumbers is the same for attempts that fail for the same reason.
+// withoutNumbers strips the digits from text, so that failures with the same cause compare equal.
 func withoutNumbers(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsDigit(r) {
@@ -322,14 +325,15 @@ func withoutNumbers(text string) string {
 	}, text)
 }
 
-// protectOnce runs one link to the peer until it is lost.
+// replicateOnce connects to the peer and replicates until the connection is lost.
 func (s *Side) protectOnce(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
 	s.begins(state.Connecting)
 	if err := compare(ctx, s); err != nil {
 		return err
 	}
-	// The boot files go beside the disks. No checkpoint comes before them, nor does a replica
-	// without any count.
+	// Boot files are sent in parallel with the disk resync. The checkpoint stream waits for them.
+	// Without checkpoints the disk stream waits instead, so that the replica is never in sync
+	// without its boot files.
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	booted := make(chan struct{})
@@ -374,7 +378,7 @@ func peerOf(answer records.OpenAnswer) mirror.Peer {
 
 func (s *Side) interval() time.Duration { return s.guest.Spec().Protection.Interval() }
 
-// Pacer says how fast a guest is copied.
+// Pacer controls how fast a guest's disks and memory are copied to the peer.
 type Pacer struct{ guest *state.Guest }
 
 func (p Pacer) now() checkpoint.Pace {
@@ -384,7 +388,7 @@ func (p Pacer) now() checkpoint.Pace {
 	return checkpoint.Pace{}
 }
 
-// Change changes the pace of the guest's move, if there is one.
+// Change modifies the pace of the guest's migration. It does nothing if no migration is running.
 func (p Pacer) Change(change func(*checkpoint.Pace)) {
 	p.guest.Change(func(s *state.State) {
 		if s.Pace != nil {
@@ -395,7 +399,8 @@ func (p Pacer) Change(change func(*checkpoint.Pace)) {
 	})
 }
 
-// diskRate is the lower of the guest's resync rate and its move's bandwidth; 0: no bound.
+// diskRate returns the lower of the guest's resync rate and its migration bandwidth, or 0 for no
+// limit.
 func (p Pacer) diskRate() int64 {
 	own, move := int64(p.guest.Spec().Protection.ResyncRate), p.now().Rate
 	if own == 0 || move == 0 {
@@ -404,8 +409,8 @@ func (p Pacer) diskRate() int64 {
 	return min(own, move)
 }
 
-// Listen serves the mirrors of a machine that was found, as far as they are known. It
-// comes before the first word to QEMU, which may hang until somebody does.
+// ListenForMirrors starts serving the recorded mirrors of an adopted machine. Call it before the
+// first QMP command, because QEMU may hang until its mirrors are served.
 func (s *Side) Listen(m *state.Machine) error {
 	if err := s.guest.Ledger().Adopt(); err != nil {
 		return err
@@ -414,7 +419,7 @@ func (s *Side) Listen(m *state.Machine) error {
 	if m.Memory != nil || len(now.Place.Sizes) != len(now.Record.Spec.Disks) {
 		return nil
 	}
-	if now.Record.Spec.Protection.Level == vm.ProtectNone && len(now.Place.Sizes) == 0 { // else it may still have mirrors
+	if now.Record.Spec.Protection.Level == vm.ProtectNone && len(now.Place.Sizes) == 0 { // with recorded sizes it may still have mirrors
 		return nil
 	}
 	s.disks = now.Place.Sizes
@@ -425,7 +430,8 @@ func (s *Side) Listen(m *state.Machine) error {
 	return err
 }
 
-// protectorOf gives the machine's protector; an adopted one has it already.
+// ensureProtector returns the machine's protector and creates it if necessary. An adopted machine
+// already has one.
 func (s *Side) protectorOf(ctx context.Context, m *state.Machine) (*checkpoint.Protector, error) {
 	if p := s.guest.Now().Protector; p != nil {
 		return p, nil
@@ -445,13 +451,13 @@ func (s *Side) protectorOf(ctx context.Context, m *state.Machine) (*checkpoint.P
 	return protector, err
 }
 
-// detachedIn says whether the peer's replica is durably outdated in an epoch.
+// isOutdatedIn reports whether the peer's replica is durably marked outdated in the given epoch.
 func (s *Side) detachedIn(epoch uint64) bool {
 	now := s.guest.Now()
 	return now.Detached && now.Epoch == epoch
 }
 
-// newProtector describes the machine to a protector, which listens at once.
+// newProtector creates a protector for the machine. The protector starts listening immediately.
 func (s *Side) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
 	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().PID()
 	s.kind = kindOf(spec.Protection.Level)
@@ -478,13 +484,13 @@ func (s *Side) newProtector(m *state.Machine) (*checkpoint.Protector, error) {
 		config.RAM, config.RAMSize = layout.RAM(), int64(spec.MemoryFile())
 		config.Output, config.Budget = s.Output, s.Output.budget
 		config.Lost = m.LostTime
-		config.Connections = func() []byte { return m.Connections.Load().List() } // it has them before the first checkpoint
+		config.Connections = func() []byte { return m.Connections.Load().List() } // set before the first checkpoint
 		config.Dirty, config.Screen = s.dirtyLog(m), s.screenOf(m)
 	}
 	return checkpoint.NewProtector(config)
 }
 
-// synced is called when the replica has become complete.
+// onSynced is called when a resync has completed. It marks the replica as in sync.
 func (s *Side) synced(ctx context.Context) error {
 	if err := s.guest.Attach(ctx, s.host.Runner.Core); err != nil {
 		return err
@@ -506,8 +512,8 @@ func (s *Side) synced(ctx context.Context) error {
 	return nil
 }
 
-// Void tells the peer that the guest was ended on purpose, so that no checkpoint of it
-// is revived.
+// InvalidateCheckpoints tells the peer that the guest was stopped on purpose, so that a failover
+// does not resume it from a checkpoint.
 func (s *Side) Void(ctx context.Context, reason string) {
 	p := s.guest.Now().Protector
 	if p == nil {

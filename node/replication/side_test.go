@@ -20,7 +20,7 @@ import (
 	"vmctl/vm"
 )
 
-// silentPeer answers nothing.
+// silentPeer is a fake peer on which every call fails.
 type silentPeer struct {
 	heard bool
 	said  cluster.Info
@@ -33,7 +33,7 @@ func (p *silentPeer) Compare(context.Context) error { return errors.New("nobody 
 func (p *silentPeer) Heard() bool                   { return p.heard }
 func (p *silentPeer) Said() cluster.Info            { return p.said }
 
-// side is this node's side of a guest that it owns, and the guest as the test has it.
+// testPrimary is a Primary together with its test guest and fake peer.
 type side struct {
 	*Side
 	test *statetest.Guest
@@ -72,7 +72,7 @@ func TestLateness(t *testing.T) {
 
 var errDisk = errors.New("the peer's disk is full")
 
-// TestResyncFails: only attempts against a peer that is heard count.
+// TestResyncAlarm checks that only failures against a reachable peer count toward the alarm.
 func TestResyncFails(t *testing.T) {
 	s := newSide(t)
 	d := s.test.Desk
@@ -89,16 +89,16 @@ func TestResyncFails(t *testing.T) {
 		t.Errorf("%+v without a peer: %q", f, d.Kinds())
 	}
 	s.peer.heard = true
-	for range 2 * mostFailures { // many, and soon
+	for range 2 * mostFailures { // enough failures, but within too short a time
 		fail(time.Second)
 	}
-	s.setLost("") // it worked for a while, and the lease core had outdated the replica at once
+	s.setLost("") // the replica was in sync for a while, then the lease core marked it outdated
 	fail(failingFor)
 	fail(failingFor)
 	if len(d.Kinds()) != 0 {
 		t.Errorf("too early: %q, %+v", d.Kinds(), f)
 	}
-	silent = true // the link was cut, and the peer is heard again when the attempt fails
+	silent = true // the link was cut, and the peer is back by the time the attempt fails
 	fail(time.Second)
 	silent = false
 	fail(time.Second)
@@ -110,7 +110,7 @@ func TestResyncFails(t *testing.T) {
 	if got := fmt.Sprint(d.Kinds()); got != "[web/resync-failing]" || !strings.Contains(d.Alarms.List()[0].Text, errDisk.Error()) {
 		t.Errorf("after %+v: %s", f, got)
 	}
-	if got := s.guest.Now().Failing; got != errDisk.Error() { // a move ends with it
+	if got := s.guest.Now().Failing; got != errDisk.Error() { // this aborts a migration
 		t.Errorf("it fails because %q", got)
 	}
 	s.endAlarms(alarmResync)
@@ -119,8 +119,8 @@ func TestResyncFails(t *testing.T) {
 	}
 }
 
-// TestReasonIsThePresentOne: why the peer could not be reached stands while it is silent,
-// and not beside a resync. That a disk grows does.
+// TestBeginAttemptClearsStaleReason checks that a connection error is shown while the peer is
+// unreachable but not during a resync, whereas a disk resize remains the reason.
 func TestReasonIsThePresentOne(t *testing.T) {
 	s := newSide(t)
 	want := func(step, reason string) {
@@ -143,7 +143,8 @@ func TestReasonIsThePresentOne(t *testing.T) {
 	want("a disk has grown", "disk0 is made larger")
 }
 
-// TestSilentPeerHasNothingInSync: what a peer has that is not heard is not known.
+// TestUnreachablePeerIsNotSynced checks that the replica of an unreachable peer is not shown as
+// synced.
 func TestSilentPeerHasNothingInSync(t *testing.T) {
 	now := state.State{Phase: state.Synced}
 	if v := View(now, true); v.State != "synced" {
@@ -154,7 +155,8 @@ func TestSilentPeerHasNothingInSync(t *testing.T) {
 	}
 }
 
-// TestPeerThatIsBackIsTriedAtOnce does not wait for the back-off of when it was silent.
+// TestReturningPeerSkipsBackoff checks that a peer which becomes reachable again is retried
+// immediately.
 func TestPeerThatIsBackIsTriedAtOnce(t *testing.T) {
 	s := newSide(t)
 	s.peer.heard = true
@@ -166,8 +168,8 @@ func TestPeerThatIsBackIsTriedAtOnce(t *testing.T) {
 	}
 }
 
-// TestLeftIsOfTheSameDisks: when the new owner has made a replica of the place
-// already, what is written there is his.
+// TestRecordSwitchover checks that a switchover is recorded only for disks that are durable and
+// have not yet become the new owner's replica.
 func TestLeftIsOfTheSameDisks(t *testing.T) {
 	s := newSide(t)
 	disk := vm.Disk{Name: "d0", Format: vm.FormatRaw}
@@ -195,7 +197,7 @@ func TestLeftIsOfTheSameDisks(t *testing.T) {
 	}
 }
 
-// TestLetBegin: only a guest that has just been resumed here is left alone for a moment.
+// TestWaitAfterResume checks that only a guest that has just resumed here gets the grace period.
 func TestLetBegin(t *testing.T) {
 	for _, test := range []struct {
 		machine *state.Machine

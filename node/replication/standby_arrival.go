@@ -22,39 +22,39 @@ import (
 	"vmctl/vm/guard"
 )
 
-// A guest can come ahead of its memory. Its owner asks for a QEMU that waits, stops the
-// guest, and has the state of its devices loaded here; pages that they need come from the
-// owner's node, where the memory stays. Only when all that has worked the owner gives the
-// guest away. Then this node asks the other one whether the guest was really given away
-// with that memory, and did not run on there since: a yes cannot become a no any more.
+// A post-copy migration reaches this node in these steps. The owner asks for an incoming QEMU,
+// pauses the guest and sends its device state. Pages needed to load that state are pulled from the
+// owner, where the memory stays. Only if all of that succeeds does the owner transfer ownership.
+// This node then asks the source to confirm that it committed the switchover with that memory and
+// has not run the guest since. A confirmation is final.
 
 const (
-	// patience is how long a guest waits for memory that is out of reach. Then it has
-	// lost it, and boots.
+	// postCopyStallTimeout is how long a guest waits for unreachable memory. After that the memory
+	// counts as lost and the guest is booted.
 	patience = time.Minute
-	// pagesBound is how long one answer with memory may take.
+	// pageRequestTimeout limits one page request.
 	pagesBound = 5 * time.Second
-	// confirmBound is how long the other node may take to say that the guest is this one's.
+	// confirmTimeout is how long the source may take to confirm the switchover.
 	confirmBound = 10 * time.Second
-	// standbyArriveBound is how long a QEMU may take to wait for a guest.
+	// incomingTimeout limits starting the incoming QEMU, and loading its device state.
 	standbyArriveBound = 15 * time.Second
 )
 
-// arrival is a guest that is about to come, or has come, ahead of its memory.
+// incomingMigration is the destination's state of one post-copy migration.
 type arrival struct {
 	memory records.Arriving
-	ready  chan error    // its QEMU waits, or why it does not; capacity 1
-	gone   chan struct{} // closed when the owner does not speak of it any more
+	ready  chan error    // receives the result of starting the incoming QEMU; capacity 1
+	gone   chan struct{} // closed when the source's request has ended
 
 	mu      sync.Mutex
 	machine *state.Machine
 	pull    *postcopy.Pull
 	loaded  bool
-	ran     bool // it is to go on
+	ran     bool // the guest was running and is to resume
 	ended   bool
 }
 
-// arrivals is the one that a Side expects.
+// incomingSlot passes an expected migration from the connection handler to maintainStandby.
 type arrivals struct {
 	mu   sync.Mutex
 	next *arrival
@@ -66,7 +66,7 @@ func (a *arrivals) expect(next *arrival) {
 	a.next = next
 }
 
-// take gives what is expected, once.
+// take removes and returns the expected migration, or nil if there is none.
 func (a *arrivals) take() *arrival {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -75,13 +75,13 @@ func (a *arrivals) take() *arrival {
 	return next
 }
 
-// Ahead is this node's side of a guest that comes before its memory.
+// PostCopy groups a Secondary's operations for post-copy migration, as destination and as source.
 type Ahead struct{ *StandbySide }
 
-// Ahead is the same guest, as one that comes before its memory.
+// PostCopy returns the guest's post-copy operations.
 func (s *StandbySide) Ahead() Ahead { return Ahead{s} }
 
-// serveArrival takes a guest from its owner.
+// servePostCopy handles the owner's request to migrate a guest to this node with post-copy.
 func (h *StandbyHost) serveArrival(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(2*standbyArriveBound, 10*time.Second)
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -111,13 +111,13 @@ func (h *StandbyHost) serveArrival(ctx context.Context, conn *wire.Conn, hello w
 	if transport.Answer(conn, &records.ArriveNot{}, func() (any, error) { return struct{}{}, nil }) == nil {
 		return
 	}
-	// The lease core hears whose the guest is now, perhaps by way of the witness.
+	// Wait until the lease core learns the new owner, possibly through the witness.
 	bound, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	_ = s.guest.Await(bound, func(now *state.State) bool { return now.Epoch != request.Epoch })
 }
 
-// expect has a QEMU wait for the guest.
+// prepareIncoming has maintainStandby start an incoming QEMU, and waits until that QEMU is ready.
 func (s Ahead) expect(ctx context.Context, from string, request records.ArriveRequest) (*arrival, error) {
 	now := s.guest.Now()
 	if now.Owner != ha.NodeID(from) || now.Epoch != request.Epoch || now.Place.Prepared != request.Epoch {
@@ -138,8 +138,8 @@ func (s Ahead) expect(ctx context.Context, from string, request records.ArriveRe
 	}
 }
 
-// keepArrival has a QEMU wait for a guest, until the guest is this node's or does not
-// come. It is keepWaiting's as long as that runs.
+// runIncoming starts the incoming QEMU and supervises it until this node owns the guest or the
+// migration is aborted. It runs on the goroutine of maintainStandby.
 func (s Ahead) keepArrival(ctx context.Context, a *arrival) {
 	s.EndWaiting("the guest itself is about to come")
 	if err := s.guest.WritePlace(func(p *records.Place) { p.Arriving = &a.memory }); err != nil {
@@ -165,10 +165,10 @@ func (s Ahead) keepArrival(ctx context.Context, a *arrival) {
 	s.waiting = &waiting{Machine: m, born: time.Now(), arrival: a}
 	a.ready <- nil
 	select {
-	case <-ctx.Done(): // the caller has it now
+	case <-ctx.Done(): // the caller takes over the QEMU
 	case <-a.gone:
 		if s.guest.IsMine() {
-			<-ctx.Done() // any moment
+			<-ctx.Done() // the role change is imminent
 			return
 		}
 		s.EndWaiting("the guest did not come")
@@ -195,7 +195,8 @@ func (s Ahead) startArrival(ctx context.Context) (*state.Machine, error) {
 	return m, nil
 }
 
-// load gives the devices their state, and has QEMU served with the memory that they want.
+// loadDevices loads the device state into the incoming QEMU and serves the page faults that this
+// causes.
 func (s Ahead) load(ctx context.Context, a *arrival, coming records.ArriveState) error {
 	ctx, cancel := context.WithTimeout(ctx, standbyArriveBound)
 	defer cancel()
@@ -215,7 +216,7 @@ func (s Ahead) load(ctx context.Context, a *arrival, coming records.ArriveState)
 		p.Close()
 		return errors.New("its QEMU has ended")
 	}
-	p.Begin() // what comes before the guest runs need not be waited for
+	p.Begin() // prefetch: pages that arrive now will not stall the guest
 	if err := m.AwaitLoaded(ctx); err != nil {
 		return err
 	}
@@ -235,7 +236,7 @@ func (a *arrival) begin(p *postcopy.Pull, ran bool) bool {
 	return true
 }
 
-// end gives the memory up with a QEMU that does not get the guest.
+// abort stops pulling memory for a QEMU that will not run the guest.
 func (a *arrival) end() {
 	a.mu.Lock()
 	p := a.pull
@@ -246,7 +247,8 @@ func (a *arrival) end() {
 	}
 }
 
-// screenOf is what the guest's screen shows.
+// fetchVideoMemory reads the guest's video memory from the source. It returns nil if the guest has
+// none.
 func (s Ahead) screenOf(ctx context.Context, a *arrival) ([]byte, error) {
 	spec := s.guest.Spec()
 	if spec.VideoMemory() == 0 {
@@ -260,7 +262,7 @@ func (s Ahead) screenOf(ctx context.Context, a *arrival) ([]byte, error) {
 	return postcopy.Read(conn, int64(spec.RAM()), int(spec.VideoMemory()))
 }
 
-// pull has the guest's memory come.
+// newPull creates the postcopy.Pull that fetches the guest's memory from the source.
 func (s Ahead) pull(feed postcopy.Taker, memory records.Arriving) *postcopy.Pull {
 	return postcopy.Start(postcopy.Config{
 		Taker: feed, Size: int64(s.guest.Spec().RAM()), Patience: patience, Log: s.guest.Log,
@@ -270,8 +272,8 @@ func (s Ahead) pull(feed postcopy.Taker, memory records.Arriving) *postcopy.Pull
 	})
 }
 
-// dialPages speaks with the node that has the guest's memory. It is an ErrGone if that is
-// not there.
+// dialPages connects to the node that holds the guest's memory. The error wraps postcopy.ErrGone if
+// that node no longer has the memory.
 func (s Ahead) dialPages(ctx context.Context, request records.PagesRequest) (*wire.Conn, error) {
 	conn, err := s.host.Dial(ctx, records.PurposePages, s.guest.ID, wire.Options{ReadTimeout: pagesBound, WriteTimeout: pagesBound})
 	if err != nil {
@@ -292,8 +294,9 @@ func (s Ahead) dialPages(ctx context.Context, request records.PagesRequest) (*wi
 	return nil, err
 }
 
-// arrived lets the guest that came go on here; nil: none did. After an error its memory is
-// lost, and its disks are as it left them.
+// resumeIncoming resumes a guest that was migrated here with post-copy. It returns nil, nil if
+// there is no such guest. After an error the guest's memory is lost, but its disks are as the guest
+// left them.
 func (s Ahead) arrived(ctx context.Context, taking ha.TakeOver) (*state.Machine, error) {
 	if s.waiting == nil || s.waiting.arrival == nil {
 		s.sayLost(ctx, taking)
@@ -310,7 +313,8 @@ func (s Ahead) arrived(ctx context.Context, taking ha.TakeOver) (*state.Machine,
 	return m, nil
 }
 
-// sayLost tells that a guest came while no agent was here to let it go on.
+// reportMissedSwitchover logs an event if a post-copy switchover was committed while no agent was
+// running here to resume the guest.
 func (s Ahead) sayLost(ctx context.Context, taking ha.TakeOver) {
 	memory := s.guest.Now().Place.Arriving
 	if memory == nil || memory.Epoch+1 != taking.Epoch {
@@ -337,7 +341,7 @@ func (s Ahead) receive(ctx context.Context, taking ha.TakeOver, a *arrival, m *s
 	if err := s.confirm(ctx, a); err != nil {
 		return err
 	}
-	if err := m.Connect(); err != nil { // a bridge takes a moment until it forwards
+	if err := m.Connect(); err != nil { // early, because a bridge takes a moment to start forwarding
 		return err
 	}
 	if err := run.Silence(ctx, s.guest, m); err != nil {
@@ -376,8 +380,8 @@ func (s Ahead) receive(ctx context.Context, taking ha.TakeOver, a *arrival, m *s
 	return nil
 }
 
-// confirm asks the other node whether it has given the guest away with its memory. An agent
-// that is just restarted may take a moment to say so.
+// confirmSwitchover asks the source whether it committed the switchover with this memory. It
+// retries, because the source's agent may be restarting.
 func (s Ahead) confirm(ctx context.Context, a *arrival) error {
 	for until := time.Now().Add(confirmBound); ; task.Pause(ctx, candidateEvery) {
 		given, err := s.dialPages(ctx, records.PagesRequest{Token: a.memory.Token, Given: true})
@@ -397,8 +401,9 @@ func runState(runs bool) vm.RunState {
 	return vm.StatePaused
 }
 
-// PullOn goes on with the memory of a guest that an earlier agent had come; nil: all of
-// it is here. QEMU need not answer for that.
+// ResumePull continues pulling the memory of a guest whose post-copy migration began under a
+// previous agent. It returns nil if all memory is already here. It does not need a responsive QEMU
+// monitor.
 func (s Ahead) PullOn(ctx context.Context, pid int) (*postcopy.Pull, error) {
 	now := s.guest.Now()
 	if now.Place.Arriving == nil {
@@ -413,15 +418,16 @@ func (s Ahead) PullOn(ctx context.Context, pid int) (*postcopy.Pull, error) {
 	return p, nil
 }
 
-// Gives says whether this node has memory of the guest that the other one has not taken.
+// IsServing reports whether this node still holds memory of the guest for the other node to pull.
 func (s Ahead) Gives() bool { return s.host.shelf().Has(s.guest.ID) }
 
-// Given is how many bytes of the guest's memory have followed it from here to the other node,
-// in all its moves.
+// ServedBytes returns how many bytes of the guest's memory this node has served, summed over all
+// post-copy migrations.
 func (s Ahead) Given() int64 { return s.given.Load() }
 
-// Arrived has the other node forget the guest's memory, for all of it is here, and notes
-// that. While that node is out of reach it could not protect the guest either.
+// Finish tells the source to free the guest's memory, all of which has arrived, and records that
+// the migration is complete. Retrying for a while costs nothing: an unreachable source could not
+// hold the guest's replica either.
 func (s Ahead) Arrived(ctx context.Context) error {
 	memory := s.guest.Now().Place.Arriving
 	if memory == nil {
@@ -438,7 +444,7 @@ func (s Ahead) Arrived(ctx context.Context) error {
 			break
 		}
 	}
-	if ctx.Err() != nil { // the next agent says so
+	if ctx.Err() != nil { // the next agent repeats the call
 		return nil
 	}
 	return s.guest.WritePlace(func(p *records.Place) { p.Arriving = nil })

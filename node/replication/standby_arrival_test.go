@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// TestArrivalIsOnRecordFirst: a QEMU that waits for a guest of which nothing can be stored
-// would be left for good.
+// TestIncomingMigrationIsRecordedFirst checks that no incoming QEMU is started if the migration
+// cannot be recorded. Such a QEMU could be orphaned forever.
 func TestArrivalIsOnRecordFirst(t *testing.T) {
 	for _, stored := range []bool{true, false} {
 		s, started := keeper(t, "b"), false

@@ -16,13 +16,13 @@ import (
 	"vmctl/vm"
 )
 
-// Bounds of what is taken for boot files.
+// Limits on the size of a kernel or initrd, and on the number of boot files.
 const (
 	maxBootFile   = 1 << 30
 	bootFileLimit = 2 + vm.MostDrives
 )
 
-// serveBoot takes boot files from the guest's owner.
+// serveBoot receives boot files from the guest's owner.
 func (h *StandbyHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(time.Minute, 10*time.Second)
 	var offered, missing []records.BootFile
@@ -32,7 +32,7 @@ func (h *StandbyHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire.H
 		if err != nil {
 			return nil, err
 		}
-		s.replica.Lock() // what is being discarded is not here
+		s.replica.Lock() // do not report files that are being discarded as present
 		defer s.replica.Unlock()
 		if now := s.guest.Now(); now.Mine() || now.Record.Single || len(offered) > bootFileLimit {
 			return nil, refuse(api.Conflict, "this node does not need these boot files")
@@ -72,7 +72,8 @@ func has(dir string, f records.BootFile) bool {
 	return err == nil && bytes.Equal(sum, f.Sum)
 }
 
-// receiveFile takes one file: whole and right, or not at all.
+// receiveFile receives one file and installs it atomically, after checking its length and, except
+// for a CD image, its checksum.
 func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
 	cd := vm.IsCopy(f.Name)
 	if f.Size < 0 || f.Size > vm.MostSize || f.Size > maxBootFile && !cd {
@@ -86,7 +87,7 @@ func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
 	if err != nil {
 		return err
 	}
-	defer os.Remove(path + ".new") // has another name by then, if all went well
+	defer os.Remove(path + ".new") // already renamed on success
 	defer file.Close()
 	hash := sha256.New()
 	for got := int64(0); got < f.Size; {

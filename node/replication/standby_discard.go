@@ -10,9 +10,9 @@ import (
 	"vmctl/node/records"
 )
 
-// discard deletes what is here of a guest that was moved away and has no protection: its
-// owner has said that it needs none of it. What a former owner wrote, and may not have
-// reached the present one, is not touched.
+// discardUnneededCopy deletes the local files of an unprotected guest that has migrated away, once
+// its owner has declared that it needs none of them. Disks with writes that may not have reached
+// the current owner are left alone.
 func (s *StandbySide) discard() {
 	if !s.unneeded() {
 		return
@@ -24,7 +24,7 @@ func (s *StandbySide) discard() {
 	}
 	now := s.guest.Now()
 	if now.Standby.State == api.StandbyReady || now.Standby.State == api.StandbyStarting {
-		return // keepWaiting ends that
+		return // maintainStandby has to stop the standby first
 	}
 	s.closeLocked()
 	err := os.RemoveAll(s.guest.Layout.Boot())
@@ -43,8 +43,9 @@ func (s *StandbySide) discard() {
 	s.host.Journal.Record(events.Info, "copy-removed", now.Record.Spec.Name, fmt.Sprintf("deleted what this node had of %s: it runs on node %s, and is not protected", now.Record.Spec.Name, now.OwnerName()))
 }
 
-// unneeded says whether the files here are a replica, disks of which the owner has every
-// acknowledged write, or the boot files of a move that ended before its disks came.
+// isCopyUnneeded reports whether the guest runs elsewhere without protection and its local files
+// are safe to delete. That holds for a replica, for disks whose acknowledged writes all reached the
+// owner, and for the boot files of a migration that ended before any disk was copied.
 func (s *StandbySide) unneeded() bool {
 	now := s.guest.Now()
 	if !now.Record.Single || now.Mine() || now.Owner == "" || now.Running() || now.Record.Epoch != now.Epoch {

@@ -9,7 +9,8 @@ import (
 	"vmctl/node/state"
 )
 
-// TestBootFilesOfAMoveThatEndedEarly: they go when the owner says so, and not under a standby.
+// TestDiscardBootFilesOfAbortedMigration checks that the boot files are deleted once the owner no
+// longer needs them, but not while a standby is starting.
 func TestBootFilesOfAMoveThatEndedEarly(t *testing.T) {
 	s := replicaOn(t)
 	if err := s.guest.WritePlace(func(p *records.Place) { *p = records.Place{} }); err != nil {

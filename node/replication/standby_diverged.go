@@ -18,9 +18,12 @@ import (
 	"vmctl/vm/disk"
 )
 
-// A former owner's raw disks become the replica in place. Each block that the resync overwrites
-// is kept first, durably. Later writes are kept too, so that the replica and the kept blocks
-// still give the old disk, until the guest runs here again or the blocks reach their limit.
+// divergedSuffix ends the name of a log of diverged blocks.
+//
+// A former owner's raw disks become the replica in place. Before the resync overwrites a block, the
+// old content is durably saved in the log. Later writes are logged too, so that the replica and the
+// log together still reproduce the old disk. This retention ends when the guest runs here again or
+// the log reaches its size limit.
 
 const divergedSuffix = ".diverged"
 
@@ -28,7 +31,7 @@ func (s *StandbySide) keptDir(epoch uint64) string {
 	return filepath.Join(s.guest.Layout.State, fmt.Sprintf("%s%d", keptPrefix, epoch))
 }
 
-// reusable returns the former owner's disks that can become the replica in place.
+// reusableDisks returns the former owner's disks that can become the replica in place.
 func (s *StandbySide) reusable(place records.Place, request records.OpenRequest) (disks []records.DiskSize) {
 	for _, d := range request.Disks {
 		info, err := os.Lstat(s.replicaImage(d.Name))
@@ -42,8 +45,9 @@ func (s *StandbySide) reusable(place records.Place, request records.OpenRequest)
 	return disks
 }
 
-// distrustUserFiles has everything compared if a reused disk is a path= file. Its user may have
-// changed it from another system while this host was down, and no seal shows that.
+// distrustUserFiles forces a full resync if a reused disk is a path= file. The user may have
+// changed the file from another system while this host was down, and no ledger seal would show
+// that.
 func (s *StandbySide) distrustUserFiles(place records.Place, reused []records.DiskSize) error {
 	for _, d := range reused {
 		if _, ofUser := place.UserFile(d.Name); ofUser {
@@ -53,8 +57,8 @@ func (s *StandbySide) distrustUserFiles(place records.Place, reused []records.Di
 	return nil
 }
 
-// keepInPlace moves all files but the reused disks into the kept directory, and creates an empty
-// log for each reused disk there. It can be repeated.
+// preserveInPlace moves all files except the reused disks into dir, the directory of diverged
+// disks, and creates an empty log there for each reused disk. It is idempotent.
 func (s *StandbySide) keepInPlace(kept string, reused []records.DiskSize) error {
 	if err := (durable.Files{}).MakeDir(kept); err != nil {
 		return err
@@ -72,8 +76,8 @@ func (s *StandbySide) keepInPlace(kept string, reused []records.DiskSize) error 
 			return err
 		}
 	}
-	// The logs of an interrupted attempt are empty. That of a disk which is no longer reused would
-	// record the content of the disk's new replica.
+	// Logs from an interrupted attempt are empty. If their disk is no longer reused, they would
+	// wrongly record the content of its new replica.
 	logs, _ := filepath.Glob(filepath.Join(kept, "*"+divergedSuffix))
 	for _, log := range logs {
 		if err := os.Remove(log); err != nil {
@@ -112,7 +116,7 @@ func linkTarget(path string) string {
 	return target
 }
 
-// divergedLog returns the log that retains the old content of a replica's disk, or "".
+// divergedLog returns the path of the log that retains the old content of a replica's disk, or "".
 func (s *StandbySide) divergedLog(place records.Place, name string) string {
 	if place.Retained == nil {
 		return ""
@@ -124,12 +128,14 @@ func (s *StandbySide) divergedLog(place records.Place, name string) string {
 	return path
 }
 
-// isPrecious reports whether kept disks have acknowledged writes that the new owner lacks.
+// hasUnreplicatedWrites reports whether the diverged disks of an epoch may contain acknowledged
+// writes that the new owner never received.
 func (s *StandbySide) isPrecious(epoch uint64) bool {
 	return disk.Missing(filepath.Join(s.keptDir(epoch), wholeMark))
 }
 
-// retentionLimit returns the size at which a log stops following the replica; 0: it must not.
+// retentionLimit returns the log size at which retention ends. It returns 0, meaning no limit,
+// until the resync has completed.
 func (s *StandbySide) retentionLimit(r records.Retained, diskSize int64) int64 {
 	switch {
 	case !r.Resynced:
@@ -140,7 +146,8 @@ func (s *StandbySide) retentionLimit(r records.Retained, diskSize int64) int64 {
 	return r.Diverged + int64(vm.GiB)
 }
 
-// retention returns how the replica retains the old content of its disks, or nil.
+// retention returns the settings with which the replica retains the old content of its disks, or
+// nil if it retains nothing.
 func (s *StandbySide) retention(place records.Place) *checkpoint.Retention {
 	if place.Retained == nil {
 		return nil
@@ -187,7 +194,7 @@ func (s *StandbySide) checkRetention(place records.Place, held *checkpoint.Repli
 
 func isFromEarlierBoot(r records.Retained) bool { return r.Resynced && r.BootID != vm.BootID() }
 
-// endRetention records that the kept blocks no longer follow the replica.
+// endRetention records that the logs of diverged blocks no longer track writes to the replica.
 func (s *StandbySide) endRetention(why string) error {
 	was := s.guest.Now().Place.Retained
 	if was == nil {
@@ -213,8 +220,9 @@ func (s *StandbySide) retentionEnded(was *records.Retained, why string) {
 	s.host.Soon()
 }
 
-// spareDiverged turns a replica's image that is about to be deleted or shrunk back into the old
-// disk, if only the two together have acknowledged writes.
+// rescueDiverged is called before a replica's image is deleted or shrunk. If the old disk has
+// unreplicated writes, it moves the image to the diverged disks and applies the log, which restores
+// the old disk. Otherwise it ends the retention.
 func (s *StandbySide) spareDiverged(name string) error {
 	place := s.guest.Now().Place
 	log := s.divergedLog(place, name)
@@ -252,7 +260,8 @@ func (s *StandbySide) spareDiverged(name string) error {
 	return os.Remove(log)
 }
 
-// spareUnwanted calls spareDiverged for the disks that are removed or have become smaller.
+// rescueBeforeRemoval calls rescueDiverged for each disk that is missing from wanted or smaller
+// there.
 func (s *StandbySide) spareUnwanted(wanted []records.DiskSize) error {
 	for _, d := range s.guest.Now().Place.Disks {
 		if slices.ContainsFunc(wanted, func(w records.DiskSize) bool { return w.Name == d.Name && w.Size >= d.Size }) {
@@ -265,8 +274,8 @@ func (s *StandbySide) spareUnwanted(wanted []records.DiskSize) error {
 	return nil
 }
 
-// ExportKept writes a raw image of each disk that is kept as blocks into a directory. It returns
-// the new files, and whether they are exactly the old disks.
+// ExportDiverged writes a raw image into dir for each diverged disk that is stored as a block log.
+// It returns the new files and whether they match the old disks exactly.
 func (s *StandbySide) ExportKept(ctx context.Context, k records.Kept, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
 	entries, err := os.ReadDir(k.Path)
 	if err != nil {
@@ -290,7 +299,8 @@ func (s *StandbySide) ExportKept(ctx context.Context, k records.Kept, dir string
 	return files, exact && retained != nil && retained.Epoch == k.Epoch && !isFromEarlierBoot(*retained), nil
 }
 
-// baseOf returns the raw image that has the blocks which did not diverge, or "".
+// exportBase returns the path of the raw image that supplies the blocks which did not diverge, or
+// "".
 func (s *StandbySide) baseOf(k records.Kept, name string) string {
 	if spared := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.Missing(spared) {
 		return spared

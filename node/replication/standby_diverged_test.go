@@ -17,8 +17,9 @@ import (
 
 var oldSecondDisk = bytes.Repeat([]byte{7}, 16*kib)
 
-// diverged returns a former owner whose disks have become the replica in place, and whose second
-// disk a resync has begun to overwrite. Its disks have acknowledged writes if precious is set.
+// newDivergedOwner returns a former owner whose disks have become the replica in place, and whose
+// second disk a resync has begun to overwrite. If unreplicated is set, the old disks have
+// acknowledged writes that the new owner never received.
 func diverged(t *testing.T, precious bool) *standbySide {
 	t.Helper()
 	s := formerOwner(t)

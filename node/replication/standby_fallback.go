@@ -11,7 +11,7 @@ import (
 	"vmctl/vm"
 )
 
-// fallbackOf looks at the replica here.
+// computeFallback returns the last consistent state that the local replica can be rolled back to.
 func fallbackOf(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.Fallback {
 	content := replica.Content()
 	if spec.Protection.Resumes() {
@@ -28,7 +28,8 @@ func fallbackOf(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) 
 	return records.Fallback{To: api.FallbackNothing}
 }
 
-// lookBack keeps what the replica here could go back to; the peer shows it, too.
+// refreshFallback updates the replica's fallback in the guest's state. It notifies the owner of
+// significant changes, because the owner displays the fallback too.
 func (s *StandbySide) lookBack(ctx context.Context) {
 	var now records.Fallback
 	seen := s.guest.Now()
@@ -45,7 +46,8 @@ func (s *StandbySide) lookBack(ctx context.Context) {
 	}
 }
 
-// Fallback is what the replica here of another node's guest could go back to.
+// Fallback returns the last consistent state that the local replica can be rolled back to. The bool
+// is false if this node owns the guest or there is no fallback to report.
 func Fallback(s *state.State) (records.Fallback, bool) {
 	return s.Fallback, !s.Mine() && s.Fallback.To != ""
 }

@@ -10,15 +10,14 @@ import (
 	"vmctl/vm"
 )
 
-// A guest that is handed over leaves disks behind that the new owner goes on
-// with, byte for byte. They become its replica where they are: nothing is kept
-// twice, and only what was written since goes over the link. For that both sides
-// have to name the same moment. The former owner has it from the handover, after
-// which nothing was written here; the new one from what he resumed or booted. One
-// that had to go back to an older checkpoint names another.
+// After a switchover the former owner's disks are identical to those that the new owner started
+// from. They become the replica in place: nothing is stored twice, and only later writes cross the
+// link. This requires both nodes to name the same records.Moment. The former owner records it at
+// the switchover and writes nothing afterwards. The new owner derives it from the state that it
+// resumed or booted, so it names a different moment if it had to use an older checkpoint.
 
-// leftAs is the moment at which this node left the disks that are to become the
-// replica, if they can as they are.
+// switchoverMoment returns the moment at which this node gave up the guest, if the local disks can
+// become the replica unchanged. Otherwise it returns nil.
 func (s *StandbySide) leftAs(place records.Place, request records.OpenRequest) *records.Moment {
 	if place.Left == nil || request.From == nil || *place.Left != *request.From || place.Left.Epoch != place.Epoch {
 		return nil
@@ -31,7 +30,8 @@ func (s *StandbySide) leftAs(place records.Place, request records.OpenRequest) *
 	return place.Left
 }
 
-// isReplicas says whether a disk of the guest is what the replica's would be.
+// isUsableAsReplica reports whether the guest's disk d is a regular raw file with the path and size
+// that its replica would have.
 func (s *StandbySide) isReplicas(d records.DiskSize, replica bool) bool {
 	info, err := os.Lstat(s.replicaImage(d.Name))
 	if err != nil || !info.Mode().IsRegular() || info.Size() != d.Size {
@@ -45,15 +45,15 @@ func (s *StandbySide) isReplicas(d records.DiskSize, replica bool) bool {
 	return false
 }
 
-// sayLeft keeps with the replica that its disks are as the guest left them, so
-// that they stay what one could go back to while they are brought up to date. It
-// is said once, before anything is written to them.
+// markSwitchoverDisksConsistent records in the replica that its disks are consistent as of the
+// switchover, so that they remain a fallback during the resync. It takes effect only once, before
+// the first write to the disks.
 func (s *StandbySide) sayLeft(place records.Place, replica *checkpoint.Replica) error {
 	if place.Left == nil {
 		return nil
 	}
 	of := place.LeftAt
-	if of.IsZero() { // noted by an agent that did not say when
+	if of.IsZero() { // older agents did not record the time
 		of = time.Now()
 	}
 	if err := replica.SayWhole(of); err != nil {

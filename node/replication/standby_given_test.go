@@ -16,11 +16,11 @@ import (
 	"vmctl/vm"
 )
 
-// gaveAway is when the former owner gave the guest away.
+// switchoverTime is when the former owner transferred the guest.
 var gaveAway = time.Date(2026, 11, 26, 14, 53, 35, 0, time.UTC)
 
-// formerOwner is node a, which gave b's guest away at that moment, with disks as in
-// replicaOn.
+// newFormerOwner returns node a after it transferred the guest to node b at switchoverTime. Its
+// disks are those of newWithReplica.
 func formerOwner(t *testing.T) *standbySide {
 	s := replicaOn(t)
 	s.test.Put(records.Place{Epoch: 3, Left: &records.Moment{Epoch: 3, Sequence: 77}, LeftAt: gaveAway})
@@ -28,7 +28,7 @@ func formerOwner(t *testing.T) *standbySide {
 	return s
 }
 
-// had says whether a file has the sevens of formerOwner.
+// hasOldData reports whether d1.raw in dir still contains the byte pattern of newFormerOwner.
 func had(t *testing.T, dir string) bool {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join(dir, "d1.raw"))
@@ -38,15 +38,15 @@ func had(t *testing.T, dir string) bool {
 	return bytes.Contains(raw, []byte{7})
 }
 
-// TestGivenDisksBecomeTheReplica: a guest that was handed over leaves its replica's
-// disks behind; anything else keeps what may be nowhere else.
+// TestSwitchoverDisksBecomeReplica checks that the disks become the replica unchanged after a clean
+// switchover. In every other case their content is preserved, because it may exist nowhere else.
 func TestGivenDisksBecomeTheReplica(t *testing.T) {
 	from, sizes := &records.Moment{Epoch: 3, Sequence: 77}, standbySizesOf(8*kib, 16*kib)
 	for what, c := range map[string]struct {
 		change func(*state.State)
 		from   *records.Moment
 		sizes  []records.DiskSize
-		link   bool // where the second disk was
+		link   bool // replace the second disk with a symbolic link
 		keeps  bool
 	}{
 		"handed over":                            {from: from},
@@ -98,7 +98,7 @@ func TestGivenDisksBecomeTheReplica(t *testing.T) {
 	}
 }
 
-// exported returns the old content of a disk that is kept as blocks.
+// exported returns the old content of a diverged disk that is stored as a block log.
 func (s *standbySide) exported(t *testing.T, name string) []byte {
 	t.Helper()
 	epoch, dir := s.place().Retained.Epoch, t.TempDir()
@@ -113,7 +113,7 @@ func (s *standbySide) exported(t *testing.T, name string) []byte {
 	return content
 }
 
-// link puts a link where the second disk was.
+// replaceWithLink replaces the second disk with a symbolic link to it.
 func (s *standbySide) link(t *testing.T) {
 	path := s.replicaDisk("d1")
 	elsewhere := filepath.Join(t.TempDir(), "disk")
@@ -122,9 +122,9 @@ func (s *standbySide) link(t *testing.T) {
 	}
 }
 
-// TestGivenDisksAreWholeOnce: an agent that is killed before it has said that the
-// disks are whole says so at its next start, and never again: an owner may have
-// written to them since.
+// TestSwitchoverDisksMarkedConsistentOnce checks that an agent killed before marking the disks
+// consistent does so at its next start, and never again, because an owner may have written to them
+// since.
 func TestGivenDisksAreWholeOnce(t *testing.T) {
 	s := formerOwner(t)
 	s.test.Put(records.Place{Replica: true, Prepared: 4, Left: s.place().Left, LeftAt: gaveAway, BootID: vm.BootID(), Disks: standbySizesOf(8*kib, 16*kib)})
@@ -137,18 +137,18 @@ func TestGivenDisksAreWholeOnce(t *testing.T) {
 			t.Errorf("whole: %t, want %t; the place is %+v", replica.Content().Whole, whole, s.place())
 		}
 		s.Close()
-		if err := os.RemoveAll(s.replicaDir()); err != nil { // as one that was torn, and lost its file
+		if err := os.RemoveAll(s.replicaDir()); err != nil { // simulates a torn replica that has lost its metadata
 			t.Fatal(err)
 		}
 	}
 }
 
-// TestBootedDisksGoOnFromTheReplicas: what was shut down on the peer has no
-// checkpoint.
+// TestPromoteDisksWithoutCheckpoint checks the promotion of a guest that was shut down on the peer
+// and therefore has no checkpoint.
 func TestBootedDisksGoOnFromTheReplicas(t *testing.T) {
 	s := replicaOn(t)
 	d := s.test.Desk
-	if _, err := s.open(t.Context()); err != nil { // not known to be whole
+	if _, err := s.open(t.Context()); err != nil { // not known to be consistent
 		t.Fatal(err)
 	}
 	s.put(func(p *records.Place) { p.Left = &records.Moment{Epoch: 2, Sequence: 9} })
@@ -162,7 +162,8 @@ func TestBootedDisksGoOnFromTheReplicas(t *testing.T) {
 	if s.place().From == nil || *s.place().From != (records.Moment{Epoch: 4, Sequence: 0}) || s.place().Left != nil || s.place().Epoch != 5 {
 		t.Errorf("the place is %+v", s.place())
 	}
-	// The agent that took them may have been killed before the lease core had stored it.
+	// The agent that promoted the disks may have been killed before the lease core stored the
+	// failover.
 	if err := s.takeDisks(t.Context(), 5); err != nil {
 		t.Errorf("the same takeover, once more: %v", err)
 	}
@@ -171,8 +172,8 @@ func TestBootedDisksGoOnFromTheReplicas(t *testing.T) {
 	}
 }
 
-// TestDisksOfThisBoot: what this host wrote since it was started is there, flushed
-// or not.
+// TestNoUnflushedWarningWithoutReboot checks that there is no warning about lost writes unless the
+// host has rebooted. Unflushed writes survive in the page cache.
 func TestDisksOfThisBoot(t *testing.T) {
 	s := replicaOn(t)
 	d := s.test.Desk

@@ -12,7 +12,7 @@ import (
 	"vmctl/vm"
 )
 
-// grows says whether an owner asks for the replica that is here with larger disks.
+// isGrowth reports whether request names the existing replica and only enlarges its disks.
 func grows(place records.Place, request records.OpenRequest) bool {
 	if place.Prepared == 0 || place.Prepared != request.Epoch || place.Epoch != 0 || slices.Equal(place.Disks, request.Disks) {
 		return false
@@ -22,12 +22,11 @@ func grows(place records.Place, request records.OpenRequest) bool {
 	})
 }
 
-// grow makes the disks of the replica larger. What it has, and what it could go back
-// to, stays: only the owner says when it counts, after a resync.
-// That the disks are to be larger is stored before the first of them is, so whoever
-// opens the replica after a crash makes the rest of them so.
+// grow enlarges the replica's disks and preserves their content and fallback. Only the owner marks
+// the replica in sync again, after a resync. The new sizes are recorded before any image is
+// resized, so opening the replica after a crash completes the resize.
 func (s *StandbySide) grow(ctx context.Context, place records.Place, request records.OpenRequest) (*checkpoint.Replica, error) {
-	if place.Was != nil { // an earlier time was cut off
+	if place.Was != nil { // finish an interrupted resize first
 		if _, err := s.openLocked(ctx); err != nil {
 			return nil, err
 		}
@@ -57,7 +56,7 @@ func (s *StandbySide) grow(ctx context.Context, place records.Place, request rec
 	return replica, nil
 }
 
-// grown notes that all images have the size that they are to have.
+// finishGrowth records that all images have reached their new sizes.
 func (s *StandbySide) grown() {
 	if s.guest.Now().Place.Was == nil {
 		return
@@ -67,7 +66,7 @@ func (s *StandbySide) grown() {
 	}
 }
 
-// growthText lists what differs.
+// growthText describes the disks whose size has changed.
 func growthText(was, now []records.DiskSize) string {
 	var words []string
 	for i, d := range now {

@@ -15,8 +15,8 @@ import (
 
 const kib = 1 << 10
 
-// replicaOn is node a with a replica of b's guest, epoch 4, whose disks d0 and d1
-// have 8 and 16 KiB of sevens.
+// newWithReplica returns node a with a replica of node b's guest at epoch 4. The disks d0 and d1
+// have 8 and 16 KiB and are filled with the byte 7.
 func replicaOn(t *testing.T) *standbySide {
 	t.Helper()
 	s := keeper(t, "b")
@@ -39,8 +39,8 @@ func standbySizesOf(sizes ...int64) (list []records.DiskSize) {
 	return list
 }
 
-// content checks that the replica's disks have these sizes, what they had, and
-// nothing behind that, and that this is on record.
+// wantGrownDisks checks that the replica's disks have the given sizes, both on disk and in the
+// record, and contain their old data followed by zeros.
 func (s *standbySide) content(t *testing.T, what string, sizes ...int64) {
 	t.Helper()
 	for i, size := range sizes {
@@ -60,8 +60,8 @@ func (s *standbySide) content(t *testing.T, what string, sizes ...int64) {
 
 func sameSizes(a, b []records.DiskSize) bool { return fmt.Sprint(a) == fmt.Sprint(b) }
 
-// TestReplicaGrows: an owner with larger disks gets the replica that is there, as
-// large; asked to grow only, a node does no more than that.
+// TestReplicaGrows checks that a request with larger disks enlarges the existing replica, and that
+// a Grow request does nothing else.
 func TestReplicaGrows(t *testing.T) {
 	s := replicaOn(t)
 	ctx := t.Context()
@@ -70,7 +70,7 @@ func TestReplicaGrows(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.content(t, "grown only", 12*kib, 16*kib)
-	if s.place().BootID != "before" { // what was not flushed before a boot of this host would count
+	if s.place().BootID != "before" { // otherwise writes lost in a reboot would go unnoticed
 		t.Errorf("it is joined, at boot %q", s.place().BootID)
 	}
 	if _, err := s.prepare(ctx, "b", grow); err != nil || s.place().BootID != "before" {
@@ -102,8 +102,8 @@ func TestReplicaGrows(t *testing.T) {
 	s.content(t, "after refusals", 12*kib, 32*kib)
 }
 
-// TestReplicaGrowsAfterACrash: the power was cut when some of the disks were larger.
-// Whoever opens the replica makes the rest so; a disk of any other size is damage.
+// TestReplicaGrowsAfterACrash checks that opening the replica completes a resize that a power loss
+// interrupted, and that any other size counts as damage.
 func TestReplicaGrowsAfterACrash(t *testing.T) {
 	s := replicaOn(t)
 	s.put(func(p *records.Place) { p.Was, p.Disks = p.Disks, standbySizesOf(12*kib, 32*kib) })
@@ -115,7 +115,7 @@ func TestReplicaGrowsAfterACrash(t *testing.T) {
 	}
 	s.content(t, "opened", 12*kib, 32*kib)
 	s.Close()
-	if err := os.Truncate(s.replicaDisk("d0"), 8*kib); err != nil { // not by us
+	if err := os.Truncate(s.replicaDisk("d0"), 8*kib); err != nil { // not done by vmctl
 		t.Fatal(err)
 	}
 	if _, err := s.open(t.Context()); err == nil || !strings.Contains(err.Error(), "another size") {

@@ -19,10 +19,11 @@ import (
 	"vmctl/vm/disk"
 )
 
-// keptPrefix begins the names of the directories that have a former owner's
-// disks; goneSuffix ends those of which the removal was begun. wholeMark is a file in
-// those of which the node that took over had every acknowledged write. movedMark is in the
-// names of links to disks that their user had moved.
+// File names used for diverged disks, which are the disks of a former owner:
+//   - divergedDirPrefix starts the name of an epoch's directory.
+//   - removedSuffix marks a directory whose removal has begun.
+//   - inSyncMarker is a file that is present if the new owner had every acknowledged write.
+//   - relocatedInfix is part of the name of a link to a relocated disk.
 const (
 	keptPrefix = "kept-epoch-"
 	goneSuffix = ".removed"
@@ -30,7 +31,7 @@ const (
 	movedMark  = ".moved."
 )
 
-// Kept lists what is kept here of the guest, the newest epoch first.
+// ListDiverged returns the guest's diverged disks on this node, newest epoch first.
 func (s *StandbySide) Kept() ([]records.Kept, error) {
 	entries, err := os.ReadDir(s.guest.Layout.State)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -55,8 +56,7 @@ func (s *StandbySide) Kept() ([]records.Kept, error) {
 	return list, nil
 }
 
-// measure finds since when the disks are kept, which is when the directory got
-// its name, and the space that they take.
+// statDiverged fills in k from its directory. Since is the directory's ctime, which the rename set.
 func measure(k *records.Kept) error {
 	_, err := os.Lstat(filepath.Join(k.Path, wholeMark))
 	k.Whole = err == nil
@@ -69,7 +69,7 @@ func measure(k *records.Kept) error {
 			return err
 		}
 		if isMoved(path) && syscall.Stat(path, &stat) != nil {
-			return nil // its file system is away
+			return nil // the target's file system is not mounted
 		}
 		k.Bytes, k.Blocks = k.Bytes+stat.Blocks*512, k.Blocks || strings.HasSuffix(path, divergedSuffix)
 		if path == k.Path {
@@ -79,9 +79,9 @@ func measure(k *records.Kept) error {
 	})
 }
 
-// makeRoom puts away what is where the replica's disks go: a former owner's
-// disks are kept, for they may hold writes that nobody else has. Those that he
-// gave away, and the owner has gone on with, become the replica's, and so do the reused ones.
+// clearForReplica removes the old replica state and preserves a former owner's disks as diverged,
+// because they may hold writes that exist nowhere else. The disks stay in place and become the
+// replica if switchedOver is set, as do the disks in reused.
 func (s *StandbySide) makeRoom(place records.Place, request records.OpenRequest, given bool, reused []records.DiskSize) error {
 	s.closeLocked()
 	if err := s.Remove(); err != nil {
@@ -124,7 +124,7 @@ func (s *StandbySide) makeRoom(place records.Place, request records.OpenRequest,
 		text += fmt.Sprintf(". Only the blocks that differ from the replica are kept: `vmctl vm kept %s --export %d` on this node gives exact images until the guest runs here again", name, place.Epoch)
 	}
 	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
-	s.host.Soon() // the peer shows them, too
+	s.host.Soon() // the peer lists diverged disks too
 	return nil
 }
 
@@ -132,8 +132,8 @@ func notReused(moved []records.MovedDisk, reused []records.DiskSize) []records.M
 	return slices.DeleteFunc(slices.Clone(moved), func(d records.MovedDisk) bool { return hasDisk(reused, d.Name) })
 }
 
-// RemoveKept removes kept disks; why is for the event, which comes first. A removal
-// that the agent's end interrupts is gone on with by SweepKept.
+// RemoveDiverged deletes diverged disks, after logging an event that includes reason. If the agent
+// stops halfway, SweepDiverged completes the removal.
 func (s *StandbySide) RemoveKept(k records.Kept, why string) error {
 	name := s.guest.Name()
 	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the old disks of %s, epoch %d, which were kept in %s since %s (%d MiB): %s",
@@ -166,7 +166,7 @@ func (s *StandbySide) stopRetaining() error {
 	return nil
 }
 
-// SweepKept goes on with removals that were begun.
+// SweepDiverged completes interrupted removals of diverged disks.
 func (s *StandbySide) SweepKept() {
 	left, err := filepath.Glob(filepath.Join(s.guest.Layout.State, keptPrefix+"*"+goneSuffix))
 	for _, path := range left {

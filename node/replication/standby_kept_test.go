@@ -18,7 +18,7 @@ import (
 	"vmctl/store"
 )
 
-// standbySide is this node's side of a guest, and the guest as the test has it.
+// testSecondary is a Secondary together with its test guest.
 type standbySide struct {
 	*StandbySide
 	test *statetest.Guest
@@ -26,12 +26,12 @@ type standbySide struct {
 
 func (s *standbySide) place() records.Place { return s.guest.Now().Place }
 
-// put changes what is on record of the files here, as an earlier agent left it.
+// put modifies the record of the local files, to simulate what a previous agent left behind.
 func (s *standbySide) put(change func(*records.Place)) {
 	s.guest.Change(func(s *state.State) { change(&s.Place) })
 }
 
-// keeper is a node with a guest of which disks are kept.
+// newTestSecondary returns a secondary that has diverged disks of the epochs 3, 9 and 10.
 func keeper(t *testing.T, owner ha.NodeID) *standbySide {
 	t.Helper()
 	g := statetest.New(t, owner)
@@ -41,7 +41,7 @@ func keeper(t *testing.T, owner ha.NodeID) *standbySide {
 		Heard: func() time.Time { return time.Time{} }, Room: func(*state.Guest) int64 { return 1 << 40 },
 	}
 	s := &standbySide{StandbyNew(host, g.Guest), g}
-	for _, epoch := range []int{9, 10, 3} { // not in the order of their names
+	for _, epoch := range []int{9, 10, 3} { // numeric order differs from name order
 		path := filepath.Join(g.Layout.State, fmt.Sprintf("%s%d", keptPrefix, epoch))
 		if err := os.MkdirAll(path, 0o700); err != nil {
 			t.Fatal(err)
@@ -77,13 +77,13 @@ func TestKeptPolicy(t *testing.T) {
 	const day = 24 * time.Hour
 	now := time.Unix(1e9, 0)
 	ages := []time.Duration{time.Hour, 3 * day, 8 * day, 30 * day, 60 * day}
-	var list []records.Kept // the newest first
+	var list []records.Kept // newest first
 	for i, age := range ages {
 		list = append(list, records.Kept{Epoch: uint64(10 - i), Since: now.Add(-age)})
 	}
 	for _, c := range []struct {
 		policy KeptPolicy
-		want   string // epochs that may go
+		want   string // epochs that may be pruned
 	}{
 		{KeptPolicy{Newest: 2, Least: 7 * day}, "[8 7 6]"}, {KeptPolicy{Newest: 4, Least: 7 * day}, "[6]"}, {KeptPolicy{Newest: 0, Least: 7 * day}, "[8 7 6]"},
 		{KeptPolicy{Newest: 0, Least: time.Minute}, "[10 9 8 7 6]"}, {KeptPolicy{Newest: 2, Least: 31 * day}, "[6]"},
@@ -99,8 +99,8 @@ func TestKeptPolicy(t *testing.T) {
 	}
 }
 
-// TestKeptOfABadQuarterOfAnHour: five takeovers, to and fro, leave two copies in all, but
-// for one with acknowledged writes that nobody else has.
+// TestDivergedPolicyAfterRepeatedFailovers checks that five failovers back and forth leave two
+// copies in total, plus the one with unreplicated writes.
 func TestKeptOfABadQuarterOfAnHour(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	here, there := []records.Kept{}, []records.Kept{}
@@ -131,8 +131,8 @@ func TestKeptOfABadQuarterOfAnHour(t *testing.T) {
 	}
 }
 
-// TestPrune: nothing goes before the replica is whole, what goes is named in an event,
-// and a removal that was cut off is finished.
+// TestPruneDiverged checks that nothing is pruned until the replica is in sync, that each removal
+// is logged, and that an interrupted removal is completed.
 func TestPrune(t *testing.T) {
 	s := keeper(t, "a")
 	d, whole, not := s.test.Desk, func() bool { return true }, func() bool { return false }
@@ -162,8 +162,8 @@ func TestPrune(t *testing.T) {
 	}
 }
 
-// TestKeptSaysWhetherTheReplicaWasComplete: a former owner's disks are marked by what the
-// lease core knew when its epoch ended, and by nothing that is about another one.
+// TestDivergedDisksRecordReplicaState checks that a former owner's disks are marked as in sync only
+// according to what the lease core knew at the end of their own epoch.
 func TestKeptSaysWhetherTheReplicaWasComplete(t *testing.T) {
 	s := keeper(t, "b")
 	for _, c := range []struct {

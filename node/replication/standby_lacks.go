@@ -14,11 +14,11 @@ import (
 	"vmctl/vm/network"
 )
 
-// lookEvery is how often it is looked whether this host has what a guest needs:
-// bridges and ports come and go.
+// hostCheckInterval is how often the host is checked for a guest's prerequisites. Bridges and their
+// ports can change at any time.
 const lookEvery = 2 * time.Second
 
-// watchHost keeps what this host lacks to run the guest, and has the owner hear of it.
+// watchPrerequisites calls CheckPrerequisites periodically until ctx is canceled.
 func (s *StandbySide) watchHost(ctx context.Context) {
 	for ctx.Err() == nil {
 		_, changed := s.guest.Watch()
@@ -30,17 +30,18 @@ func (s *StandbySide) watchHost(ctx context.Context) {
 	}
 }
 
-// LookAtHost finds what this host lacks to run the guest as it is to be.
+// CheckPrerequisites determines what this host is missing to run the guest with its current spec.
+// It stores the result in the guest's state and notifies the owner of a change.
 func (s *StandbySide) LookAtHost() {
 	spec, lacks := s.guest.Spec(), ""
 	if err := s.host.Runner.Platform.Lacks(spec); err != nil {
-		// It is read on the other host, where "this host" is the wrong one.
+		// Strip the prefix: the text is shown on the other node, where "this host" would mislead.
 		lacks = events.OneLine(strings.TrimPrefix(err.Error(), vm.ErrLacks.Error()+": "))
 	} else if late := s.lateDisk(); late != "" {
 		lacks = late
 	} else if slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type == vm.NICBridge }) {
 		if here, err := network.Leading(); err == nil {
-			walled, _ := network.Walled() // what cannot be read is not known for certain
+			walled, _ := network.Walled() // an unreadable firewall is not reported as a problem
 			lacks = deadEnd(spec, s.host.Leading(), here, walled)
 		}
 	}
@@ -51,9 +52,9 @@ func (s *StandbySide) LookAtHost() {
 	s.host.Soon()
 }
 
-// deadEnd names a bridge on which the guest would be cut off here: one that was made and has
-// no network card, where its owner's has one, or one that the firewall closes. Empty: there
-// is none.
+// findIsolatedNIC describes the first NIC that would be cut off on this host, or returns "". A NIC
+// is cut off if its bridge has an uplink on the owner but none here, or if the local firewall
+// blocks the bridge.
 func deadEnd(spec vm.Spec, there, here, walled []string) string {
 	for i, nic := range spec.NICs {
 		switch {

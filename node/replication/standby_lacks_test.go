@@ -7,7 +7,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestDeadEnd: a guest that the network reaches on its own host must not be cut off here.
+// TestFindIsolatedNIC checks that a NIC is reported if it has connectivity on the owner but would
+// have none here.
 func TestDeadEnd(t *testing.T) {
 	spec := vm.Spec{NICs: []vm.NIC{{Type: vm.NICUser}, {Type: vm.NICBridge, Bridge: "br0"}}}
 	for name, test := range map[string]struct {

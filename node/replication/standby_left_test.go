@@ -11,7 +11,7 @@ import (
 	"vmctl/vm"
 )
 
-// undoLeft lists what a replica's disks could go back by.
+// undoLogs returns the paths of the replica's undo logs.
 func (s *standbySide) undoLeft(t *testing.T) []string {
 	t.Helper()
 	left, err := filepath.Glob(filepath.Join(s.guest.Layout.Disks(), "*.undo"))
@@ -21,8 +21,8 @@ func (s *standbySide) undoLeft(t *testing.T) []string {
 	return left
 }
 
-// TestNothingIsLeftOfATakenReplica: what its disks could go back by is gone as soon as the
-// guest is taken over, and not before.
+// TestUndoLogsDeletedAfterFailover checks that the undo logs are deleted as soon as the failover is
+// complete, and not before.
 func TestNothingIsLeftOfATakenReplica(t *testing.T) {
 	s := replicaOn(t)
 	s.test.Want(vm.Disk{Name: "d0", Format: vm.FormatQcow2}, vm.Disk{Name: "d1", Format: vm.FormatRaw})
@@ -42,7 +42,7 @@ func TestNothingIsLeftOfATakenReplica(t *testing.T) {
 	if left := s.undoLeft(t); len(left) != 0 {
 		t.Errorf("a guest that was taken over has %v", left)
 	}
-	// One that runs, or that an earlier agent has taken over.
+	// The same holds for a running guest, and for a guest that a previous agent promoted.
 	for name, end := range map[string]func(){"runs": func() { s.Settled(t.Context()) }, "is found": s.Owned} {
 		for _, d := range []string{"d0", "d1"} {
 			if err := os.Mkdir(s.replicaDisk(d)+".undo", 0o700); err != nil {
@@ -53,7 +53,7 @@ func TestNothingIsLeftOfATakenReplica(t *testing.T) {
 			t.Errorf("a guest that %s has %v", name, s.undoLeft(t))
 		}
 	}
-	// The same disks, again as a replica's.
+	// The undo logs stay once the same disks are a replica again.
 	s.guest.Change(func(s *state.State) { s.Owner, s.Epoch = "b", 6 })
 	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 6, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)

@@ -12,14 +12,14 @@ import (
 	"vmctl/vm"
 )
 
-// Looking says which checkpoint of a guest will do.
+// CheckpointOptions are the options of OpenCheckpoint.
 type Looking struct {
 	checkpoint.Looking
-	After time.Time // by the owner's clock: an older one will not do
+	After time.Time // reject older checkpoints; by the owner's clock
 }
 
-// Look gives another node's guest as its replica here had it at the last checkpoint, and the
-// hardware that belongs to it. Checkpoints go on meanwhile. Whoever has it closes it.
+// OpenCheckpoint returns a read-only view of the replica's last checkpoint, and the spec that
+// matches it. Replication continues while the view is open. The caller must close the view.
 func (s *StandbySide) Look(ctx context.Context, l Looking) (seen checkpoint.Seen, spec vm.Spec, err error) {
 	now := s.guest.Now()
 	if now.Replica == nil || now.Mine() || now.Place.Prepared != now.Epoch {

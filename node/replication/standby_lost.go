@@ -15,8 +15,9 @@ import (
 // A user may delete or replace a file while the guest is on the other node, not knowing that
 // the file is the replica. Writes would then go to a file that no failover can open.
 
-// noteImages remembers which files a replica has opened. Those of the user are stored too: one
-// that is replaced while no agent runs must not be overwritten. The caller holds s.replica.
+// recordOpenedImages remembers which files the replica has opened. The inodes of path= files are
+// also stored durably, so that a file replaced while no agent runs is not overwritten. The caller
+// must hold s.replicaMu.
 func (s *StandbySide) noteImages(place records.Place) error {
 	s.opened = map[string]os.FileInfo{}
 	for _, d := range place.Disks {
@@ -37,8 +38,8 @@ func (s *StandbySide) noteImages(place records.Place) error {
 	return s.guest.WritePlace(func(p *records.Place) { p.Inodes = inodes })
 }
 
-// lostImages returns the paths that lead to nothing, or to another file than the replica has
-// opened. The caller holds s.replica.
+// lostImages returns the paths of the images that were deleted or replaced after the replica opened
+// them. The caller must hold s.replicaMu.
 func (s *StandbySide) lostImages() (lost []string) {
 	place := s.guest.Now().Place
 	if place.Prepared == 0 {
@@ -72,7 +73,7 @@ func (s *StandbySide) closeIfImageLost() {
 }
 
 // releaseLost prepares the rebuild of a replica that has lost a file. A deleted file is created
-// again. One that has taken the name of a user's file has no fingerprint, so nothing overwrites it.
+// again. A file that has replaced a path= file gets no fingerprint, so nothing overwrites it.
 func (s *StandbySide) releaseLost() error {
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()

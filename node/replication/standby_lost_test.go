@@ -7,7 +7,7 @@ import (
 	"vmctl/node/records"
 )
 
-// The user takes an image of vmctl's own for a leftover while it is the replica.
+// The user mistakes a replica image that vmctl created for a leftover and deletes it.
 func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 	s, _, _ := lender(t)
 	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}

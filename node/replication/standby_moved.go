@@ -16,17 +16,17 @@ import (
 	"vmctl/vm/disk"
 )
 
-// A user may have moved disks of the guest to other directories of this host. They are
-// the guest's all the same: they become the replica where they are, or are kept, and the
-// next replica goes to the same directory.
+// The user may have relocated disks to other directories on this host. These disks still belong to
+// the guest. They either become the replica in place, or are preserved as diverged while the new
+// replica is created in the same directory.
 
-// outside says whether a disk is not in the guest's own directory.
+// isExternal reports whether a disk is outside the guest's own disk directory.
 func (s *StandbySide) outside(d records.MovedDisk) bool {
 	return filepath.Dir(d.Path) != s.guest.Layout.Disks()
 }
 
-// lateDisk names a disk whose file system is not mounted yet; empty: there is none. A new
-// one in its place would fill another file system, and be out of sight later.
+// unmountedDisk describes a disk whose file system is not mounted yet, or returns "". Creating a
+// new image there would fill the wrong file system, and the mount would later hide the image.
 func (s *StandbySide) lateDisk() string {
 	place := s.guest.Now().Place
 	disks := slices.Concat(place.Moved, place.Former)
@@ -46,7 +46,7 @@ func (s *StandbySide) lateDisk() string {
 	return ""
 }
 
-// openLater opens a replica whose disk comes later than the agent.
+// openWhenMounted retries opening the replica until the file systems of its disks are mounted.
 func (s *StandbySide) openLater(ctx context.Context) {
 	var err error = vm.ErrLacks
 	for errors.Is(err, vm.ErrLacks) {
@@ -60,8 +60,8 @@ func (s *StandbySide) openLater(ctx context.Context) {
 	}
 }
 
-// besideMoved says where a new replica's disks go, where a former owner's were moved. A
-// directory that is not there any more gets none.
+// newImagesNextTo returns paths for new replica images in the directories of the relocated disks.
+// It skips directories that no longer exist.
 func (s *StandbySide) besideMoved(moved []records.MovedDisk) (beside []records.MovedDisk) {
 	for _, d := range moved {
 		dir := filepath.Dir(d.Path)
@@ -74,28 +74,29 @@ func (s *StandbySide) besideMoved(moved []records.MovedDisk) (beside []records.M
 	return beside
 }
 
-// linkMoved has the guest's directory of disks, which is to be kept, lead to those that
-// are elsewhere.
+// linkRelocated creates symbolic links to the relocated disks in the guest's disk directory, which
+// is about to be preserved as diverged.
 func (s *StandbySide) linkMoved(moved []records.MovedDisk) error {
 	for _, d := range moved {
 		if !s.outside(d) {
 			continue
 		}
 		err := os.Symlink(d.Path, filepath.Join(s.guest.Layout.Disks(), d.Name+movedMark+d.Format))
-		if err != nil && !errors.Is(err, os.ErrExist) { // an earlier attempt made it
+		if err != nil && !errors.Is(err, os.ErrExist) { // an earlier attempt created the link
 			return err
 		}
 	}
 	return nil
 }
 
-// isMoved says whether a file among kept disks is a link to one.
+// isRelocatedLink reports whether path, a file among diverged disks, is a link to a relocated disk.
 func isMoved(path string) bool {
 	info, err := os.Lstat(path)
 	return err == nil && info.Mode()&os.ModeSymlink != 0 && strings.Contains(filepath.Base(path), movedMark)
 }
 
-// removeKept deletes a directory of kept disks, first those that it leads to.
+// removeDivergedDir deletes a directory of diverged disks. It deletes the targets of its links
+// first.
 func removeKept(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
@@ -118,7 +119,7 @@ func removeKept(dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// removeMoved deletes the moved disks.
+// removeRelocated deletes the relocated disks and the files left over from relocations.
 func (s *StandbySide) removeMoved(place records.Place) (err error) {
 	for _, d := range place.Moved {
 		err = errors.Join(err, checkpoint.DiscardUndo(d.Path), disk.Discard(d.Path))
@@ -129,7 +130,8 @@ func (s *StandbySide) removeMoved(place records.Place) (err error) {
 	return err
 }
 
-// RemoveOutside deletes what this node has of the guest outside the guest's directory.
+// RemoveExternalFiles deletes the guest's relocated disks and its diverged disks, which may be
+// outside the guest's directory.
 func (s *StandbySide) RemoveOutside() error {
 	list, err := filepath.Glob(filepath.Join(s.guest.Layout.State, keptPrefix+"*"))
 	for _, dir := range list {

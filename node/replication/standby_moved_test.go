@@ -15,7 +15,7 @@ import (
 	"vmctl/vm"
 )
 
-// mover is formerOwner, whose user has moved the second disk to another directory.
+// newWithRelocatedDisk is like newFormerOwner, but the second disk has been relocated to dir.
 func mover(t *testing.T, format string) (s *standbySide, dir string) {
 	s, dir = formerOwner(t), t.TempDir()
 	moved := records.MovedDisk{Name: "d1", Path: filepath.Join(dir, "web-d1."+format), Format: format}
@@ -39,7 +39,8 @@ func names(t *testing.T, dir string) (list []string) {
 	return list
 }
 
-// TestMovedDiskBecomesTheReplica: where it is, after a handover.
+// TestRelocatedDiskBecomesReplica checks that a relocated disk becomes the replica in place after a
+// switchover.
 func TestMovedDiskBecomesTheReplica(t *testing.T) {
 	s, dir := mover(t, vm.FormatRaw)
 	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}); err != nil {
@@ -54,8 +55,8 @@ func TestMovedDiskBecomesTheReplica(t *testing.T) {
 	}
 }
 
-// TestMovedDiskIsKept: after a takeover a moved disk is kept with the others, takes the
-// space that it takes, and goes with them. The new replica is in the same directory.
+// TestRelocatedDiskIsPreserved checks that after a failover a relocated disk is listed, counted and
+// removed with the other diverged disks, and that the new replica is in the same directory.
 func TestMovedDiskIsKept(t *testing.T) {
 	s, dir := mover(t, vm.FormatQcow2)
 	old := filepath.Join(dir, "web-d1.qcow2")
@@ -84,7 +85,8 @@ func TestMovedDiskIsKept(t *testing.T) {
 	}
 }
 
-// TestRestOfAMoveIsNoKeptDisk: it is gone before its name is free for another disk.
+// TestRelocationLeftoverIsDeleted checks that a leftover file is deleted before another disk can
+// take its name.
 func TestRestOfAMoveIsNoKeptDisk(t *testing.T) {
 	s, dir := mover(t, vm.FormatRaw)
 	rest := filepath.Join(dir, "web-d0.raw")
@@ -100,7 +102,8 @@ func TestRestOfAMoveIsNoKeptDisk(t *testing.T) {
 	}
 }
 
-// TestDirectoryOfAMovedDiskIsGone: then the replica is in the guest's own directory.
+// TestRelocatedDiskDirectoryIsGone checks that the replica then falls back to the guest's own
+// directory.
 func TestDirectoryOfAMovedDiskIsGone(t *testing.T) {
 	s, dir := mover(t, vm.FormatRaw)
 	if err := os.RemoveAll(dir); err != nil {
@@ -114,8 +117,8 @@ func TestDirectoryOfAMovedDiskIsGone(t *testing.T) {
 	}
 }
 
-// TestMovedDisksGoWithTheGuest: those it has, those that are kept, and what a move has
-// left. A file beside them that is nobody's stays.
+// TestRelocatedDisksRemovedWithGuest checks that current, diverged and leftover files are deleted,
+// and that an unrelated file in the same directory stays.
 func TestMovedDisksGoWithTheGuest(t *testing.T) {
 	s, dir := mover(t, vm.FormatRaw)
 	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
@@ -139,7 +142,8 @@ func TestMovedDisksGoWithTheGuest(t *testing.T) {
 	}
 }
 
-// TestMovedDiskOfAGuestThatWasMovedAway: nothing of a guest without protection stays.
+// TestRelocatedDiskDiscardedAfterMigration checks that no file of an unprotected guest stays
+// behind.
 func TestMovedDiskOfAGuestThatWasMovedAway(t *testing.T) {
 	s, dir := mover(t, vm.FormatRaw)
 	s.guest.Change(func(s *state.State) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
@@ -149,8 +153,8 @@ func TestMovedDiskOfAGuestThatWasMovedAway(t *testing.T) {
 	}
 }
 
-// TestReplicaWaitsForItsFileSystem: a disk on one that is mounted later than the agent
-// starts is not made anew in the empty directory, neither for the owner nor for the replica.
+// TestReplicaWaitsForItsFileSystem checks that a disk on a file system which is not mounted yet is
+// not recreated in the empty mount point, either at agent start or at the owner's request.
 func TestReplicaWaitsForItsFileSystem(t *testing.T) {
 	s, dir := mover(t, vm.FormatRaw)
 	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}

@@ -14,13 +14,13 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// givenBound is how long it may take from the lease core's word that a guest is the other
-// node's until the one who gave it away has heard that too.
+// commitWaitTimeout is how long the source of a post-copy migration may lag behind the destination
+// in learning that ownership was transferred.
 const givenBound = 3 * time.Second
 
 func (h *StandbyHost) shelf() postcopy.Shelf { return postcopy.Shelf{Dir: h.RAMDir} }
 
-// servePages gives the memory of a guest to the node that runs it.
+// servePages serves a migrated guest's memory to the node that now runs the guest.
 func (h *StandbyHost) servePages(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, 10*time.Second)
 	var request records.PagesRequest
@@ -50,8 +50,9 @@ func (h *StandbyHost) servePages(ctx context.Context, conn *wire.Conn, hello wir
 	}
 }
 
-// rate bounds the memory that follows the guest. There is no bound while the guest is this
-// node's: it stands still until its screen is there.
+// rateLimit returns the bandwidth limit for serving the guest's memory, or 0 for no limit. There is
+// no limit while this node still owns the guest, which is paused until its video memory has been
+// sent.
 func (s Ahead) rate() int64 {
 	if now := s.guest.Now(); now.Pace != nil && !now.Mine() {
 		return now.Pace.Rate
@@ -66,7 +67,7 @@ func (h *StandbyHost) openPages(ctx context.Context, guest string, request recor
 			return memory, err
 		}
 		if laid, err := h.shelf().Open(guest, request.Token, false); err != nil {
-			return nil, err // it is not about to be given
+			return nil, err // no commit is pending either
 		} else {
 			laid.Close()
 		}
@@ -74,14 +75,16 @@ func (h *StandbyHost) openPages(ctx context.Context, guest string, request recor
 	}
 }
 
-// AwaitShelf waits until the other node has all of the memory that it takes from here.
+// WaitForPostCopy blocks until the other node has pulled all guest memory that it needs from this
+// node, or ctx is canceled.
 func (h *StandbyHost) AwaitShelf(ctx context.Context) {
 	for h.shelf().Wanted() && ctx.Err() == nil {
 		task.Pause(ctx, candidateEvery)
 	}
 }
 
-// KeepShelf removes the memory of guests that nobody asks for any more, until ctx ends.
+// PrunePostCopyMemory periodically deletes the memory of migrated guests that is no longer
+// requested. It runs until ctx is canceled.
 func (h *StandbyHost) KeepShelf(ctx context.Context) {
 	err := h.shelf().Tidy()
 	for {

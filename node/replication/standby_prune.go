@@ -9,18 +9,20 @@ import (
 	"vmctl/node/records"
 )
 
-// KeptPolicy says which kept disks may be removed. What is removed is named in an event
-// before that.
+// DivergedPolicy decides which diverged disks may be pruned. Each removal is logged as an event
+// first.
 type KeptPolicy struct {
-	// Newest are how many of a guest stay, on both nodes together; below zero: all.
+	// KeepNewest is how many epochs of a guest are always retained, counted across both nodes. A
+	// negative value retains all.
 	Newest int
-	// Least is how long others stay if they have acknowledged writes that the node that took
-	// over lacked. With Any, that holds for all.
+	// MinAge is how long older epochs are retained if they have acknowledged writes that the new
+	// owner never received. If MinAgeForAll is set, it applies to every epoch.
 	Least time.Duration
 	Any   bool
 }
 
-// removable picks those of list that may go; elsewhere are those on the other node.
+// removable returns the entries of list that may be pruned. onPeer lists the other node's diverged
+// disks.
 func (p KeptPolicy) removable(list, elsewhere []records.Kept, now time.Time) (gone []records.Kept) {
 	for _, k := range list {
 		newer := 0
@@ -36,8 +38,8 @@ func (p KeptPolicy) removable(list, elsewhere []records.Kept, now time.Time) (go
 	return gone
 }
 
-// Prune removes what the policy allows, but only while the guest's replica is whole:
-// until then the kept disks may be all there is.
+// PruneDiverged removes the diverged disks that the policy allows, but only if isInSync reports
+// that the guest's replica is in sync. Until then the diverged disks may be the only other copy.
 func (s *StandbySide) Prune(policy KeptPolicy, elsewhere []records.Kept, whole func() bool) {
 	list, err := s.Kept()
 	if err != nil {

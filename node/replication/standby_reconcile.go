@@ -16,13 +16,13 @@ import (
 	"vmctl/vm/disk"
 )
 
-// reconcile opens the replica with the disks that the owner asks for, whatever is here.
-// The caller holds s.replica.
+// reconcile opens the replica with the disks that the owner requests, whatever state the local
+// files are in. The caller must hold s.replicaMu.
 //
-// A replica of the owner's epoch is reused, with its checkpoint and undo logs, if its disks
-// are the same or have only grown. Every other replica is rebuilt, and so is one whose files
-// contradict its record. That is safe because an owner marks the replica outdated before it
-// opens a stream. A Grow request comes without that mark, so it never rebuilds.
+// A replica of the owner's epoch is reused, with its checkpoint and undo logs, if its disks are the
+// same or have only grown. Every other replica is rebuilt, and so is one whose files contradict its
+// record. That is safe because an owner marks the replica outdated before it opens a stream. A Grow
+// request comes without that mark, so it never rebuilds.
 func (s *StandbySide) reconcile(ctx context.Context, request records.OpenRequest) (replica *checkpoint.Replica, err error) {
 	switch place := s.guest.Now().Place; {
 	case request.Grow && len(s.lostImages()) > 0:
@@ -65,14 +65,14 @@ func (s *StandbySide) rejoin(ctx context.Context, place records.Place, request r
 	return s.openLocked(ctx)
 }
 
-// rebuild makes a replica with a new identity and no checkpoint. Images that are here keep
-// their content and their ledger, which says what the owner has to compare. Each step
-// goes by the files and not by the record, so an interrupted rebuild can be repeated.
+// rebuild creates a replica with a new identity and no checkpoint. Existing images keep their
+// content and their ledger, which tells the owner what to compare. Each step inspects the files
+// rather than the record, so an interrupted rebuild can be repeated.
 func (s *StandbySide) rebuild(ctx context.Context, request records.OpenRequest) (*checkpoint.Replica, error) {
 	if err := s.unseal(); err != nil {
 		return nil, err
 	}
-	// What a move of a disk has left here must not be taken for it later.
+	// Delete the leftovers of a disk relocation, so that they are not mistaken for a disk later.
 	if err := s.guest.SweepUnused(); err != nil {
 		return nil, err
 	}
@@ -132,9 +132,9 @@ func hasDisk(disks []records.DiskSize, name string) bool {
 	return slices.ContainsFunc(disks, func(d records.DiskSize) bool { return d.Name == name })
 }
 
-// dropUnwanted deletes this node's copies of disks that the guest no longer has. The owner
-// had all their data when it removed them. given is set if the files are those that this
-// node handed over, which may be of any format.
+// dropUnwanted deletes this node's copies of disks that the guest no longer has. The owner had all
+// their data when it removed them. switchedOver is set if the files are this node's own disks from
+// before a switchover, which may have any format.
 func (s *StandbySide) dropUnwanted(place records.Place, wanted []records.DiskSize, given bool) error {
 	if place.Prepared == 0 && !given {
 		return nil
@@ -143,7 +143,7 @@ func (s *StandbySide) dropUnwanted(place records.Place, wanted []records.DiskSiz
 	for _, d := range wanted {
 		needed[s.replicaDisk(d.Name)] = true
 	}
-	if given { // these are no mere copies, so the spec has to agree that they were removed
+	if given { // these are not mere copies, so the spec must confirm the removal
 		for _, d := range s.guest.Spec().Disks {
 			needed[s.guest.Disk(d).Path] = true
 		}
@@ -172,7 +172,7 @@ func (s *StandbySide) dropUnwanted(place records.Place, wanted []records.DiskSiz
 	return nil
 }
 
-// imagesOf returns the images of the wanted disks that are not at their default paths. Each
+// nonDefaultImages returns the images of the wanted disks that are not at their default paths. Each
 // disk gets a raw file of its own.
 func (s *StandbySide) imagesOf(moved []records.MovedDisk, wanted []records.DiskSize) (images []records.MovedDisk) {
 	for _, d := range moved {
@@ -195,8 +195,8 @@ func (s *StandbySide) imagesOf(moved []records.MovedDisk, wanted []records.DiskS
 	return images
 }
 
-// fit gives an image of the replica, if it exists, the size of the owner's disk. The disk
-// may have grown, or have been restored from a snapshot of when it was smaller.
+// resizeImage sets an existing image of the replica to the size of the owner's disk. That disk may
+// have grown, or may have been restored from a snapshot taken when it was smaller.
 func fit(path string, size int64) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, os.ErrNotExist) || err == nil && (!info.Mode().IsRegular() || info.Size() == size) {

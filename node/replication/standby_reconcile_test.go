@@ -12,8 +12,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestReplicaFollowsAnyLayout prepares a replica in each state that it can be left in for
-// each kind of layout. It must open with exactly the wanted images, and keep their data.
+// TestReplicaFollowsAnyLayout prepares a replica for every combination of leftover state and
+// requested disk layout. The replica must open with exactly the wanted images and keep their data.
 func TestReplicaFollowsAnyLayout(t *testing.T) {
 	must := func(t *testing.T, err error) {
 		t.Helper()
@@ -24,10 +24,10 @@ func TestReplicaFollowsAnyLayout(t *testing.T) {
 	states := map[string]func(*testing.T, *standbySide){
 		"intact":            func(*testing.T, *standbySide) {},
 		"of an older epoch": func(_ *testing.T, s *standbySide) { s.put(func(p *records.Place) { p.Prepared = 3 }) },
-		"smaller than on record": func(_ *testing.T, s *standbySide) { // as 74ae0454 left it after a resize and an add
+		"smaller than on record": func(_ *testing.T, s *standbySide) { // older versions left this after a resize and an add
 			s.put(func(p *records.Place) { p.Disks = standbySizesOf(12*kib, 16*kib, 4*kib) })
 		},
-		"smaller than before a growth": func(_ *testing.T, s *standbySide) { // and after a further resize
+		"smaller than before a growth": func(_ *testing.T, s *standbySide) { // the same after a further resize
 			s.put(func(p *records.Place) {
 				p.Was, p.Disks = standbySizesOf(10*kib, 16*kib), standbySizesOf(12*kib, 16*kib)
 			})

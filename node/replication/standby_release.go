@@ -7,8 +7,8 @@ import (
 	"vmctl/ha"
 )
 
-// releaseAfter is how long a stopped guest's last checkpoint stays. Checkpoints keep arriving
-// while a guest shuts down, and voiding each would make the owner send all memory again.
+// releaseDelay is how long a stopped guest's last checkpoint is retained. Checkpoints keep arriving
+// while a guest shuts down, and invalidating each would make the owner resend all memory.
 const releaseAfter = 5 * time.Second
 
 // lastCheckpoint is a stopped guest's newest checkpoint, and when it was first seen.
@@ -17,9 +17,10 @@ type lastCheckpoint struct {
 	since           time.Time
 }
 
-// releaseImage voids the checkpoint of a stopped guest, which frees its memory image and ends its
-// standby: admission does not count stopped guests. The owner does so only for a guest that shuts
-// down by itself. The disks stay. pending is true while there is an image to release.
+// releaseImage invalidates the checkpoint of a stopped guest, which frees its memory image and
+// stops its standby. That is necessary because admission control does not count stopped guests, and
+// the owner invalidates checkpoints only when a guest shuts itself down. The disks are not
+// affected. pending is true while there is an image to release.
 func (s *StandbySide) releaseImage(ctx context.Context, last *lastCheckpoint) (pending bool) {
 	now := s.guest.Now()
 	if now.Replica == nil || !now.Dormant() {

@@ -15,14 +15,14 @@ import (
 	"vmctl/vm/guard"
 )
 
-// standbyBound bounds a takeover in a standby, which takes milliseconds.
+// standbyResumeTimeout limits resuming a guest in its standby, which normally takes milliseconds.
 const standbyBound = 3 * time.Second
 
-// errNoStandby is no failure: there was none to use.
+// errNoStandby means that no standby was running. It is not reported as a standby failure.
 var errNoStandby = errors.New("there was no standby")
 
-// byStandby resumes the guest in the standby that waits. After an error the standby is
-// gone, and the checkpoint as good as before unless it was used up.
+// resumeInStandby resumes the guest in its standby QEMU. After an error the standby is gone, but
+// the checkpoint is still usable unless the replica was already activated.
 func (s *StandbySide) byStandby(ctx context.Context, epoch uint64, from replica.Checkpoint, held *checkpoint.Replica) (*state.Machine, error) {
 	w := s.waiting
 	if w == nil {
@@ -35,7 +35,7 @@ func (s *StandbySide) byStandby(ctx context.Context, epoch uint64, from replica.
 		err = fmt.Errorf("it stopped: %s", end)
 	} else if why := w.unfit(s.guest, from.RAMPath); why != "" {
 		err = errors.New(why)
-	} else if err = vm.WriteSeed(s.guest.Spec(), s.guest.Layout); err == nil { // it may have changed since
+	} else if err = vm.WriteSeed(s.guest.Spec(), s.guest.Layout); err == nil { // the cloud-init seed may have changed since the standby started
 		err = s.host.Runner.Resume(ctx, s.guest, w.Machine, epoch, s.saved(from, held))
 	}
 	if err != nil {
@@ -47,13 +47,14 @@ func (s *StandbySide) byStandby(ctx context.Context, epoch uint64, from replica.
 	return w.Machine, nil
 }
 
-// byNewMachine loads a checkpoint into a new QEMU and lets it run if it ran.
+// resumeInNewQEMU loads a checkpoint into a new QEMU, and resumes the guest unless it is to stay
+// paused.
 func (s *StandbySide) byNewMachine(ctx context.Context, epoch uint64, from replica.Checkpoint, held *checkpoint.Replica) (*state.Machine, error) {
 	return s.host.Runner.StartFrom(ctx, s.guest, epoch, s.saved(from, held), vm.Options{Replica: true})
 }
 
-// saved is a checkpoint as a guest goes on from it. Once the replica is activated the
-// checkpoint is used up.
+// savedState describes a checkpoint for the runner to resume from. Its Final hook activates the
+// replica, which consumes the checkpoint.
 func (s *StandbySide) saved(from replica.Checkpoint, held *checkpoint.Replica) run.Saved {
 	return run.Saved{
 		Devices: from.Blob, RAM: from.RAMPath, Connections: from.Connections,
@@ -63,8 +64,8 @@ func (s *StandbySide) saved(from replica.Checkpoint, held *checkpoint.Replica) r
 	}
 }
 
-// stateAfter is the run state that a guest resumed from a checkpoint is to have, in
-// QEMU's words: what its user has said last holds.
+// runStateAfterResume returns the QEMU run state for a guest resumed from a checkpoint. The user's
+// last pause or resume command overrides the state in the checkpoint.
 func (s *StandbySide) stateAfter(from replica.Checkpoint) string {
 	return stateAfter(s.guest.Now().Record, from)
 }

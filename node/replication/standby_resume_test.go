@@ -9,8 +9,8 @@ import (
 	"vmctl/snapshot/replica"
 )
 
-// TestNoLeaseIsNoFailure: a takeover whose lease has run out is not counted against the
-// guest, and starts no QEMU for nothing.
+// TestResumeWithExpiredLease checks that a failover with an expired lease starts no QEMU and
+// returns ErrUnleased, which does not count as a failure of the guest.
 func TestNoLeaseIsNoFailure(t *testing.T) {
 	s := keeper(t, "b")
 	s.guest.TakeOver(ha.TakeOver{Epoch: 2, Deadline: 1})

@@ -14,7 +14,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Handlers serve the connections of guests' owners, by purpose.
+// Handlers returns the handlers for connections from the other node, keyed by purpose.
 func (h *StandbyHost) Handlers() map[string]transport.Handler {
 	return map[string]transport.Handler{
 		records.PurposeDisks:      h.replicate((*checkpoint.Replica).ServeDisks),
@@ -26,7 +26,8 @@ func (h *StandbyHost) Handlers() map[string]transport.Handler {
 	}
 }
 
-// find gives the guest that a connection is about.
+// lookup returns the secondary of the guest that hello names. For an unknown guest it schedules a
+// sync with the peer and refuses the connection.
 func (h *StandbyHost) find(hello wire.Hello) (*StandbySide, error) {
 	if s := h.Find(hello.Guest); s != nil {
 		return s, nil
@@ -39,7 +40,8 @@ func refuse(code api.Code, format string, args ...any) error {
 	return &wire.Refused{Code: string(code), Message: fmt.Sprintf(format, args...)}
 }
 
-// replicate takes an owner's disk writes, or checkpoints, into the replica.
+// streamHandler returns a handler that prepares the replica and then calls serve to apply the
+// owner's disk writes or checkpoints.
 func (h *StandbyHost) replicate(serve func(*checkpoint.Replica, context.Context, checkpoint.Stream) error) transport.Handler {
 	return func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 		conn.SetTimeouts(0, 10*time.Second)
@@ -82,11 +84,12 @@ func (s *StandbySide) awaitRevision(ctx context.Context, want records.Revision) 
 	return nil
 }
 
-// prepare makes the replica ready for an owner's epoch.
+// prepare opens the replica for the owner's epoch. It refuses the request unless from owns the
+// guest in that epoch.
 func (s *StandbySide) prepare(ctx context.Context, from ha.NodeID, request records.OpenRequest) (*checkpoint.Replica, error) {
 	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	// The heartbeat that tells the new epoch may come a little later.
+	// The heartbeat that announces the new epoch may arrive slightly after the request.
 	if err := s.guest.Await(wait, func(s *state.State) bool { return s.Owner == from && s.Epoch >= request.Epoch }); err != nil {
 		return nil, refuse(api.Conflict, "this node does not know %s as the owner at epoch %d", from, request.Epoch)
 	}

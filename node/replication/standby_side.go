@@ -23,7 +23,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// StandbyHost is what the guests of a node share on this side.
+// SecondaryHost holds the node-wide dependencies that all secondaries share, and serves the other
+// node's replication connections.
 type StandbyHost struct {
 	Runner  *run.Runner
 	Journal *events.Journal
@@ -31,51 +32,53 @@ type StandbyHost struct {
 	Trials  *StandbyTrials
 	// Dial connects to the other node.
 	Dial func(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error)
-	// Soon has the owner hear of what is here.
+	// NotifyPeer schedules sending this node's state to the peer. It does not block.
 	Soon func()
-	// Silent is when the owner fell silent last; the zero Time: never.
+	// PeerSilentAt returns when the owner last became unreachable, or the zero Time if it never
+	// did.
 	Silent func() time.Time
-	// Heard is when the owner was heard last.
+	// PeerLastSeen returns when the last message from the owner arrived.
 	Heard func() time.Time
-	// Leading are the owner's bridges that lead to more than guests.
+	// PeerUplinkedBridges returns the owner's bridges that connect to more than other guests.
 	Leading func() []string
-	// Room is how many bytes a copy of the guest's memory may take more here.
+	// SpareMemory returns how many more bytes the guest's memory image may use on this host.
 	Room func(g *state.Guest) int64
-	// Unmounted is where a file system is to be mounted that a file should be on, and is
-	// not; empty: there is none.
+	// Unmounted returns the mount point of the file system that path belongs on if that file system
+	// is not mounted, and "" otherwise.
 	Unmounted func(path string) string
 	// Inspect runs a query in the lease core.
 	Inspect func(ctx context.Context, query func(*ha.Core)) error
-	// Find gives this side of a guest; nil: it is not known.
+	// Find returns the secondary of a guest, or nil if the guest is unknown.
 	Find func(id string) *StandbySide
 }
 
-// StandbySide is this node's side of one guest.
+// Secondary holds one guest's replica and standby while the peer owns the guest, and promotes them
+// on failover.
 type StandbySide struct {
 	guest    *state.Guest
 	host     *StandbyHost
 	replica  sync.Mutex // held while the replica is opened, closed or prepared
-	waiting  *waiting   // the standby; the guest's goroutine has it, or keepWaiting while that runs
+	waiting  *waiting   // owned by maintainStandby while that runs, else by the guest's goroutine
 	arrivals arrivals
-	reported bool // StandBy has run before; only the guest's goroutine uses it
+	reported bool // Run has been called before; only the guest's goroutine uses it
 	stamps   stamps
-	opened   map[string]os.FileInfo // the images as the replica opened them last, by path; replica guards it
+	opened   map[string]os.FileInfo // the images as last opened, by path; guarded by replicaMu
 
-	expecting chan struct{} // capacity 1: a first checkpoint is on its way
-	given     atomic.Int64  // bytes of the guest's memory that have followed it to the other node
+	expecting chan struct{} // signals that a first checkpoint is on its way; capacity 1
+	given     atomic.Int64  // bytes of memory served in post-copy migrations
 }
 
-// StandbyNew is the side of a guest of which nothing is open.
+// NewSecondary returns the secondary for a guest. It does not open the replica.
 func StandbyNew(host *StandbyHost, guest *state.Guest) *StandbySide {
 	return &StandbySide{guest: guest, host: host, expecting: make(chan struct{}, 1)}
 }
 
-// candidateEvery is how often the core is told where the replica stands.
+// replicaPollInterval is how often the replica is checked for changes to report to the lease core.
 const candidateEvery = 200 * time.Millisecond
 
-// StandBy is the role of a node that does not own the guest, until ctx ends: the
-// replica is served by the connections that come in; here it is opened after a start
-// of the agent, and the core told how good it is.
+// Run performs the secondary role until ctx is canceled. It opens the replica after an agent start,
+// maintains the standby, and reports to the lease core whether failover is possible. The
+// replication streams themselves are served by SecondaryHost.Handlers.
 func (s *StandbySide) StandBy(ctx context.Context) {
 	_, err := s.open(ctx)
 	if err != nil && !errors.Is(err, errNoReplica) {
@@ -113,10 +116,11 @@ func (s *StandbySide) StandBy(ctx context.Context) {
 	}
 }
 
-// dormantEvery is how often a guest is checked that has no replica here, or is stopped.
+// dormantPollInterval is how often a guest is checked that is stopped or has no replica here.
 const dormantEvery = 30 * time.Second
 
-// awaitChange waits until one of the channels is ready, for dormantEvery at most.
+// awaitChange waits until changed or wake is ready, for at most dormantPollInterval. It reports
+// whether wake was ready.
 func awaitChange(ctx context.Context, changed, or <-chan struct{}) (other bool) {
 	timer := time.NewTimer(dormantEvery)
 	defer timer.Stop()
@@ -130,7 +134,7 @@ func awaitChange(ctx context.Context, changed, or <-chan struct{}) (other bool) 
 	return false
 }
 
-// candidate says whether the replica could be resumed now.
+// candidate returns the replica's readiness for failover, in the form that the lease core expects.
 func (s *StandbySide) candidate(ctx context.Context) ha.CandidateState {
 	candidate := ha.CandidateState{Guest: ha.GuestID(s.guest.ID)}
 	now := s.guest.Now()
@@ -147,9 +151,9 @@ func (s *StandbySide) candidate(ctx context.Context) ha.CandidateState {
 		s.guest.Change(func(s *state.State) { s.Bare = bare })
 	}
 	if now.Record.Spec.Protection.Level == vm.ProtectRestart || booted && !status.Complete {
-		// The owner says with its outdated flag whether the disks are complete. After a
-		// boot of this host they are if they were durable when it went down; memory is
-		// lost, so that a guest of any level boots from them.
+		// The owner's outdated flag determines whether the disks are in sync. After a reboot of
+		// this host they also must have been durable when it went down. The memory image is lost
+		// then, so the guest boots from its disks at any protection level.
 		candidate.Ready, candidate.Epoch = now.Place.Prepared != 0 && (!booted || now.Replica.Content().Whole), now.Place.Prepared
 		return candidate
 	}
@@ -160,7 +164,8 @@ func (s *StandbySide) candidate(ctx context.Context) ha.CandidateState {
 
 var errNoReplica = errors.New("this node has no replica of the guest")
 
-// open gives the replica that is here.
+// open returns the local replica and opens it if necessary. It fails with errNoReplica if there is
+// none.
 func (s *StandbySide) open(ctx context.Context) (*checkpoint.Replica, error) {
 	s.replica.Lock()
 	defer s.replica.Unlock()
@@ -194,7 +199,7 @@ func (s *StandbySide) openLocked(ctx context.Context) (*checkpoint.Replica, erro
 		}
 		config.Disks = append(config.Disks, image)
 	}
-	if err := os.MkdirAll(s.guest.Layout.Disks(), 0o700); err != nil { // its disks may all be elsewhere
+	if err := os.MkdirAll(s.guest.Layout.Disks(), 0o700); err != nil { // may not exist if all disks are relocated
 		return nil, fmt.Errorf("open the replica: %w", err)
 	}
 	held, err := checkpoint.OpenReplica(ctx, config)
@@ -209,7 +214,7 @@ func (s *StandbySide) openLocked(ctx context.Context) (*checkpoint.Replica, erro
 	return held, nil
 }
 
-// noted records what people should know.
+// warn logs a warning event for the guest.
 func (s *StandbySide) noted(kind, text string) {
 	s.host.Journal.Record(events.Warning, kind, s.guest.Name(), text)
 }
@@ -220,7 +225,7 @@ func (s *StandbySide) replicaDisk(name string) string {
 	return s.guest.Placed().Disk(vm.Disk{Name: name}, true).Path
 }
 
-// Close lets go of the replica; its streams end.
+// Close closes the replica, which ends its streams.
 func (s *StandbySide) Close() {
 	s.replica.Lock()
 	defer s.replica.Unlock()
@@ -238,8 +243,8 @@ func (s *StandbySide) closeLocked() {
 	s.guest.Change(func(s *state.State) { s.Replica = nil })
 }
 
-// Owned lets go of a replica of a guest that is this node's, unless it is about to be
-// resumed.
+// OnOwnership stops the standby, closes the replica and deletes its undo logs once this node owns
+// the guest. It does nothing while a failover is pending, which still needs them.
 func (s *StandbySide) Owned() {
 	if s.guest.Now().Taking == nil {
 		s.EndWaiting("this node owns the guest")
@@ -248,18 +253,18 @@ func (s *StandbySide) Owned() {
 	}
 }
 
-// Settled waits until the guest, which runs here, is taken over for good, and deletes what
-// is left of its replica.
+// CleanUpAfterFailover waits until the failover of the guest to this node is complete, then deletes
+// the replica's undo logs.
 func (s *StandbySide) Settled(ctx context.Context) {
 	if s.guest.Await(ctx, func(s *state.State) bool { return s.Taking == nil }) == nil {
 		s.discardUndo()
 	}
 }
 
-// discardUndo deletes what the disks of a replica that has become the guest could have gone
-// back by: whatever they had then, the guest has gone on from there.
+// discardUndo deletes the undo logs of a replica that has been promoted. The guest has continued
+// from the disks, so they must not be rolled back any more.
 func (s *StandbySide) discardUndo() {
-	s.replica.Lock() // as soon as the guest is another node's again, they are a replica's
+	s.replica.Lock() // the disks become a replica again as soon as the owner changes
 	defer s.replica.Unlock()
 	now := s.guest.Now()
 	if !now.Mine() || now.Taking != nil || now.Place.Prepared != 0 || now.Replica != nil {
@@ -272,8 +277,8 @@ func (s *StandbySide) discardUndo() {
 	}
 }
 
-// Halfway says whether a takeover that was cut off had not come so far that the
-// replica is the guest: then what runs must never go on.
+// IsFailoverIncomplete reports whether a failover was interrupted before the replica was activated.
+// A QEMU left over from such a failover must never be resumed.
 func (s *StandbySide) Halfway(ctx context.Context) (bool, error) {
 	replica, err := s.open(ctx)
 	if errors.Is(err, errNoReplica) {
@@ -286,12 +291,13 @@ func (s *StandbySide) Halfway(ctx context.Context) (bool, error) {
 	return err != nil || status.Memory, err
 }
 
-// Waiting is the standby of another node's guest, as its owner hears of it.
+// StandbyStatus returns the state of the local standby, as reported to the guest's owner. The bool
+// is false if this node owns the guest or has no state to report.
 func Waiting(s *state.State) (records.Standby, bool) {
 	return s.Standby, !s.Mine() && s.Standby.State != ""
 }
 
-// Remove deletes the replica.
+// RemoveReplica deletes the replica's metadata and memory image, but not its disk images.
 func (s *StandbySide) Remove() error {
 	return replica.Remove(replica.Config{Dir: s.replicaDir(), RAMDir: s.host.RAMDir, Name: s.guest.ID})
 }

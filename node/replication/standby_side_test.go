@@ -9,9 +9,8 @@ import (
 	"vmctl/vm"
 )
 
-// TestCandidateAfterABoot: after a boot of this host a replica counts if its disks were
-// whole and durable when the host went down. Its memory is gone, so that the guest is
-// booted.
+// TestCandidateAfterHostReboot checks that a replica is ready after a reboot only if its disks were
+// consistent and durable when the host went down. Its memory is lost, so the guest would be booted.
 func TestCandidateAfterABoot(t *testing.T) {
 	for _, level := range []string{vm.ProtectRestart, vm.ProtectResume} {
 		for name, c := range map[string]struct{ rested, ready bool }{

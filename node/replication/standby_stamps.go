@@ -6,16 +6,17 @@ import (
 	"time"
 )
 
-// stamps measures the age of checkpoints without comparing the clocks of two hosts, either of
+// ageEstimator measures the age of checkpoints without comparing the clocks of two hosts, either of
 // which may be wrong. A checkpoint's stamp is the owner's wall clock in nanoseconds.
 type stamps struct {
 	mu       sync.Mutex
 	watching bool
 	last     int64
-	lags     []int64 // CLOCK_BOOTTIME at arrival less the stamp, of the newest checkpoints
+	lags     []int64 // CLOCK_BOOTTIME at arrival minus the stamp, for recent checkpoints
 }
 
-// lagWindow is how many checkpoints count. The fastest shows the offset between the clocks.
+// lagWindow is how many recent checkpoints are sampled. The smallest lag approximates the clock
+// offset.
 const lagWindow = 16
 
 // observe notes the stamp of the replica's newest checkpoint, or 0 if it has none.

@@ -18,23 +18,23 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Way is how a guest that was taken over is to go on.
+// StartMode says how a guest is started after a failover or switchover.
 type Way int
 
-// Values of Way.
+// Values of StartMode.
 const (
-	Stay   Way = iota // it is not to run
-	Boot              // from the disks
-	Resume            // from the last checkpoint
+	Stay   Way = iota // do not start the guest
+	Boot              // boot from the disks
+	Resume            // resume from the last checkpoint
 )
 
-// handedWithin is how lately the owner was heard when he gave the guest away. No lease
-// ends so soon after his last word.
+// switchoverWindow distinguishes a switchover from a failover. If the owner was seen within this
+// time, the change was planned, because no lease expires that soon after a heartbeat.
 const handedWithin = 800 * time.Millisecond
 
-// TakeUp makes this node's replica the guest's own, after the core has made this node
-// the owner. The machine is nil if the guest was not resumed: it is not to run, or to
-// be booted.
+// Promote turns the local replica into the guest after the lease core has made this node the owner.
+// It returns a nil machine if the guest was not resumed; the guest then stays stopped or the caller
+// boots it.
 func (s *StandbySide) TakeUp(ctx context.Context, taking ha.TakeOver, way Way) (m *state.Machine, err error) {
 	began, name := time.Now(), s.guest.Name()
 	var how string
@@ -59,7 +59,7 @@ func (s *StandbySide) TakeUp(ctx context.Context, taking ha.TakeOver, way Way) (
 		return nil, context.Cause(ctx)
 	}
 	if errors.Is(failure, syscall.ENOSPC) || errors.Is(failure, vm.ErrLacks) {
-		return nil, failure // which says nothing against the checkpoint: it is kept
+		return nil, failure // the checkpoint is not at fault and is retained
 	}
 	if m == nil {
 		s.EndWaiting("cannot resume the guest")
@@ -67,7 +67,7 @@ func (s *StandbySide) TakeUp(ctx context.Context, taking ha.TakeOver, way Way) (
 			return nil, err
 		}
 	}
-	if way == Stay { // before the migration returns and its user may edit the disks
+	if way == Stay { // store it before the migration returns and the user can edit the disks
 		if err := s.guest.Ledger().Promoted(); err != nil {
 			s.guest.Log.Error("cannot store the disk ledger", "error", err)
 		}
@@ -90,10 +90,10 @@ func (s *StandbySide) TakeUp(ctx context.Context, taking ha.TakeOver, way Way) (
 	return m, nil
 }
 
-// fromReplica resumes the guest from its last checkpoint, or if QEMU does not
-// load that from the one before. It says how in words.
+// resumeFromReplica resumes the guest from its last checkpoint, or from the previous one if QEMU
+// rejects the last. The returned string describes the method for the event log.
 func (s *StandbySide) fromReplica(ctx context.Context, taking ha.TakeOver) (*state.Machine, string, error) {
-	if s.waiting == nil { // one that waits has all that it needs
+	if s.waiting == nil { // a running standby already has all prerequisites
 		if err := s.host.Runner.Platform.Lacks(s.guest.Spec()); err != nil {
 			return nil, "", fmt.Errorf("resume %s: %w", s.guest.Name(), err)
 		}
@@ -120,7 +120,8 @@ func (s *StandbySide) fromReplica(ctx context.Context, taking ha.TakeOver) (*sta
 		}
 		m, how, err = s.fromBefore(ctx, taking.Epoch, last, held, err)
 	} else if err == nil {
-		// The level is ft before there is a gate, and another before the gate goes.
+		// The level becomes ft before the gate is installed, and changes before the gate is
+		// removed.
 		m.Held = last.Held && s.guest.Spec().Protection.Level == vm.ProtectFT
 	}
 	if err != nil {
@@ -134,9 +135,9 @@ func momentOf(c replica.Checkpoint) *records.Moment {
 	return &records.Moment{Epoch: c.From, Sequence: c.Sequence}
 }
 
-// memoryFull says that there is no room for what a checkpoint's guest has not touched
-// yet of its memory. A QEMU that loads its state, and writes to such a page, dies then:
-// the one before would fare no better.
+// checkMemorySpace returns an ENOSPC error if the RAM directory cannot hold the pages that the
+// guest has not touched yet. QEMU dies if it writes to such a page while loading its state, and the
+// previous checkpoint would fail the same way.
 func (s *StandbySide) memoryFull(from replica.Checkpoint) error {
 	taken, err := memory.Allocated(from.RAMPath)
 	if err != nil {
@@ -149,8 +150,8 @@ func (s *StandbySide) memoryFull(from replica.Checkpoint) error {
 	return nil
 }
 
-// Resumed lets go of a replica that has become the guest. An agent that dies
-// before this is stored finds the guest as halfway still; see Halfway.
+// FinishResume closes a replica that has become the guest, and records that. If the agent dies
+// before the record is stored, the next agent has to check IsFailoverIncomplete.
 func (s *StandbySide) Resumed() {
 	s.Close()
 	if err := s.guest.WritePlace(func(p *records.Place) { p.Prepared, p.Resuming = 0, "" }); err != nil {
@@ -158,8 +159,7 @@ func (s *StandbySide) Resumed() {
 	}
 }
 
-// fromCheckpoint resumes the guest in the standby that waits, or if that fails
-// in a QEMU started for it.
+// resumeFromCheckpoint resumes the guest in its standby or, if that fails, in a new QEMU.
 func (s *StandbySide) fromCheckpoint(ctx context.Context, epoch uint64, last replica.Checkpoint, held *checkpoint.Replica) (m *state.Machine, how string, err error) {
 	from := fmt.Sprintf("from checkpoint %d, epoch %d, ", last.Sequence, epoch)
 	m, unspared := s.byStandby(ctx, epoch, last, held)
@@ -172,7 +172,7 @@ func (s *StandbySide) fromCheckpoint(ctx context.Context, epoch uint64, last rep
 	if !errors.Is(unspared, errNoStandby) {
 		s.noted("standby-failed", fmt.Sprintf("resuming %s in a new QEMU, because its standby failed: %s", s.guest.Name(), events.OneLine(unspared.Error())))
 	}
-	// Unless the guest may have run already, the checkpoint is still whole.
+	// The checkpoint is still intact unless the guest may already have run.
 	if last, err = held.TakeOver(ctx, epoch); err != nil {
 		return nil, "", errors.Join(unspared, err)
 	}
@@ -182,9 +182,9 @@ func (s *StandbySide) fromCheckpoint(ctx context.Context, epoch uint64, last rep
 	return m, from + "by a QEMU started for it: " + events.OneLine(unspared.Error()), nil
 }
 
-// fromBefore resumes the guest from the checkpoint before the one that failed.
-// The disks are rolled back only once that has been loaded: those that are booted
-// if it is not are the newest.
+// resumeFromPrevious resumes the guest from the checkpoint before the one that failed to load. The
+// disks are rolled back only after a successful load, so a fallback to booting uses the newest
+// disks.
 func (s *StandbySide) fromBefore(ctx context.Context, epoch uint64, last replica.Checkpoint, held *checkpoint.Replica, failed error) (m *state.Machine, how string, err error) {
 	if err := held.StepBack(ctx); err != nil {
 		return nil, "", errors.Join(failed, err)
@@ -204,11 +204,11 @@ func (s *StandbySide) fromBefore(ctx context.Context, epoch uint64, last replica
 	return m, fmt.Sprintf("from checkpoint %d, the one before the last, epoch %d, by a QEMU started for it: %s", before.Sequence, epoch, why), nil
 }
 
-// takeDisks makes the replica's disks this guest's own, as the last write left
-// them. also changes what is stored of it.
+// promoteDisks makes the replica's disks the guest's own, including the last replicated write. The
+// extra functions modify the stored state in the same update.
 func (s *StandbySide) takeDisks(ctx context.Context, epoch uint64, also ...func(*records.Place)) error {
 	if place := s.guest.Now().Place; place.Prepared == 0 && place.Epoch == epoch {
-		return nil // an earlier agent did, and ended before the lease core had stored it
+		return nil // a previous agent did this and died before the lease core stored it
 	}
 	held, err := s.open(ctx)
 	if err != nil {
@@ -231,9 +231,8 @@ func (s *StandbySide) takeDisks(ctx context.Context, epoch uint64, also ...func(
 	})
 }
 
-// tellUnflushed says that the disks taken may lack something: they were written to
-// by an owner, and this host was started anew before they became the guest's. What
-// the owner wrote is flushed here once a second, and a loss of power takes the rest.
+// warnIfUnflushed logs a warning if this host has rebooted since the replica was last written. The
+// replica is flushed once a second, so a power loss may have dropped the last writes.
 func (s *StandbySide) tellUnflushed() {
 	if place := s.guest.Now().Place; place.BootID == "" || place.BootID == vm.BootID() {
 		return

@@ -13,19 +13,21 @@ import (
 	"vmctl/vm"
 )
 
-// StandbyTrials has one state loaded at a time: that costs half a second of a CPU.
+// CompatLoader performs the secondary's half of compatibility checks by loading the owner's test
+// state into a local QEMU. It loads one state at a time, because each load costs half a CPU second.
 type StandbyTrials struct {
 	place     vm.Place
 	installed *vm.Installed
-	loading   chan struct{} // has a token while one is loaded
+	loading   chan struct{} // semaphore of capacity 1
 }
 
-// StandbyNewTrials loads states at a place.
+// NewCompatLoader returns a CompatLoader that runs the installed QEMU in the directories of place.
 func StandbyNewTrials(place vm.Place, installed *vm.Installed) *StandbyTrials {
 	return &StandbyTrials{place: place, installed: installed, loading: make(chan struct{}, 1)}
 }
 
-// serveTrial loads the owner's trial state as this node would the guest's.
+// serveCompatCheck loads the owner's test state the way this node would load the guest's state, and
+// returns the verdict to the owner.
 func (h *StandbyHost) serveTrial(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(2*vm.TrialBound, 10*time.Second)
 	var id string

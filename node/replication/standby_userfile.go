@@ -16,25 +16,26 @@ import (
 	"vmctl/vm/disk"
 )
 
-// A raw file that the user gave with path= becomes the replica in place, so the guest runs
-// from it again as soon as it comes back. A replica is always raw: that of a qcow2 file is a
-// file in the same directory, and the next owner on this node copies it back.
+// A user file is a disk file that the user specified with path=. A raw user file becomes the
+// replica in place, so the guest runs from it again as soon as it returns. A replica is always raw,
+// so the replica of a qcow2 user file is a separate file in the same directory. It is copied back
+// when this node next owns the guest.
 
-// awaitSpec waits for the spec that a request is based on. The owner may have detached a user's
-// file and added another disk of the same name, whose replica must not overwrite that file.
+// awaitSpec waits for the spec that a request is based on. The owner may have detached a user file
+// and added another disk of the same name, whose replica must not overwrite that file.
 func (s *StandbySide) awaitSpec(ctx context.Context, request records.OpenRequest) error {
 	place := s.guest.Now().Place
 	switch {
 	case len(place.UserFiles) == 0:
 	case request.Spec != nil:
 		return s.awaitRevision(ctx, *request.Spec)
-	case place.Prepared != request.Epoch: // an older owner may not write a record in each epoch
+	case place.Prepared != request.Epoch: // an owner of an older version may not write a record in each epoch
 		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.Record.Epoch >= request.Epoch })
 	}
 	return nil
 }
 
-// detached returns the user's files that are no longer disks of the guest.
+// detachedUserFiles returns the user files that are no longer disks of the guest.
 func (s *StandbySide) detached(request records.OpenRequest) []records.UserFile {
 	now := s.guest.Now()
 	return slices.DeleteFunc(slices.Clone(now.Place.UserFiles), func(f records.UserFile) bool {
@@ -42,7 +43,7 @@ func (s *StandbySide) detached(request records.OpenRequest) []records.UserFile {
 	})
 }
 
-// releaseDetached stops using the user's files that are no longer disks of the guest.
+// releaseDetached stops using the user files that are no longer disks of the guest.
 func (s *StandbySide) releaseDetached(request records.OpenRequest) error {
 	if err := s.guest.ReinstateUserFiles(); err != nil {
 		return err
@@ -52,7 +53,7 @@ func (s *StandbySide) releaseDetached(request records.OpenRequest) error {
 		if err := errors.Join(s.Remove(), checkpoint.DiscardUndo(f.Path), s.restoreDivergedName(f)); err != nil {
 			return err
 		}
-		// Without Disks, a rebuild that is interrupted here is repeated.
+		// Clearing Disks ensures that a rebuild interrupted here is repeated.
 		if err := s.guest.WritePlace(func(p *records.Place) { p.ForgetUserFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
 			return err
 		}
@@ -80,8 +81,8 @@ func (s *StandbySide) restoreDivergedName(f records.UserFile) error {
 	return disk.Rename(preserved, target)
 }
 
-// replicaImage is replicaDisk with symbolic links resolved if the file is the user's. A link
-// anywhere else is not vmctl's, and is not followed.
+// replicaImage is like replicaDisk, but resolves symbolic links for a user file. Any other link was
+// not created by vmctl and is not followed.
 func (s *StandbySide) replicaImage(name string) string {
 	path := s.replicaDisk(name)
 	if f, _ := s.guest.Now().Place.UserFile(name); f.Path == path {
@@ -90,13 +91,13 @@ func (s *StandbySide) replicaImage(name string) string {
 	return path
 }
 
-// keptName is the name of the diverged content of a user's file.
+// divergedPath returns the path under which the diverged content of a user file is preserved.
 func (s *StandbySide) keptName(f records.UserFile, epoch uint64) string {
 	return fmt.Sprintf("%s.%s%d-%.8s", disk.Target(f.Path), keptPrefix, epoch, s.guest.ID)
 }
 
-// replicaUserFiles returns the user's files as a new replica has them. It can be repeated
-// until that result is stored.
+// replicaUserFiles returns the user file records for a new replica, and preserves diverged content
+// on the way. It is idempotent until its result is stored.
 func (s *StandbySide) replicaUserFiles(place records.Place, request records.OpenRequest, reused []records.DiskSize) ([]records.UserFile, error) {
 	s.closeLocked()
 	handedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
@@ -123,8 +124,8 @@ func (s *StandbySide) replicaUserFiles(place records.Place, request records.Open
 	return files, nil
 }
 
-// retainDiverged adds the content of a user's file to the kept disks of an epoch, without
-// copying it. It reports whether the file may be overwritten.
+// retainDiverged adds the content of a user file to the diverged disks of an epoch, without copying
+// it. It reports whether the file may be overwritten.
 func (s *StandbySide) retainDiverged(f records.UserFile, epoch uint64) (bool, error) {
 	target, kept := disk.Target(f.Path), s.keptName(f, epoch)
 	if disk.Missing(kept) {
@@ -141,7 +142,7 @@ func (s *StandbySide) retainDiverged(f records.UserFile, epoch uint64) (bool, er
 	}
 	dir := s.keptDir(epoch)
 	if disk.Missing(dir) {
-		dir = s.guest.Layout.Disks() // which gets that name next
+		dir = s.guest.Layout.Disks() // which is about to be renamed to the diverged directory
 	}
 	err := os.MkdirAll(dir, 0o700)
 	if err == nil {
@@ -153,8 +154,8 @@ func (s *StandbySide) retainDiverged(f records.UserFile, epoch uint64) (bool, er
 	return true, errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(kept)))
 }
 
-// withUserFiles completes the list of a new replica's images. A disk in a user's file needs no
-// other image. Any other disk without one goes to the directory that the user chose for it.
+// withUserFiles completes the list of a new replica's images. A disk in a user file needs no other
+// image. Any other disk without an image is placed in the directory that the user chose for it.
 func (s *StandbySide) withUserFiles(moved []records.MovedDisk, place records.Place, files []records.UserFile) []records.MovedDisk {
 	moved = slices.Clone(moved)
 	add := func(former records.MovedDisk) {
@@ -175,8 +176,8 @@ func (s *StandbySide) withUserFiles(moved []records.MovedDisk, place records.Pla
 	return moved
 }
 
-// createUserFiles makes the user's files that a new replica lacks, with the owner and the
-// permissions that they had in a former epoch.
+// createUserFiles creates the user files that a new replica is missing, with the owner and
+// permissions that they had in the given former epoch.
 func (s *StandbySide) createUserFiles(epoch uint64) error {
 	for _, f := range s.guest.Now().Place.UserFiles {
 		if f.Outdated || !disk.Missing(f.Path) {
@@ -196,8 +197,8 @@ func (s *StandbySide) createUserFiles(epoch uint64) error {
 	return nil
 }
 
-// vacate forgets a replica that was deleted, except where the user wants the disks if the guest
-// comes back.
+// forgetReplica clears the record of a deleted replica. It retains the disk locations that the user
+// chose, in case the guest returns.
 func (s *StandbySide) vacate() error {
 	place := s.guest.Now().Place
 	left := records.Place{UserFiles: slices.Clone(place.UserFiles), Former: place.Moved}

@@ -13,8 +13,8 @@ import (
 	"vmctl/vm"
 )
 
-// lender is formerOwner, whose second disk is a raw file of the user's. It also returns that
-// file and its content.
+// newWithUserFile is like newFormerOwner, but the second disk is a raw path= file. It also returns
+// that file's path and content.
 func lender(t *testing.T) (s *standbySide, path string, content []byte) {
 	s, dir := mover(t, vm.FormatRaw)
 	d := vm.Disk{Name: "d1", Path: filepath.Join(dir, "web-d1.raw"), Format: vm.FormatRaw}
@@ -36,7 +36,7 @@ func wantContent(t *testing.T, path string, want []byte) {
 	}
 }
 
-// The agent may die after each step that turns a diverged user's file into a replica.
+// The agent may die after each step that turns a diverged user file into a replica.
 func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 	for steps := range 3 {
 		t.Run(fmt.Sprint(steps, " steps"), func(t *testing.T) {
@@ -89,7 +89,7 @@ func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 	wantContent(t, path, content)
 }
 
-// The stream of a disk that replaced the user's file may arrive before the spec that says so.
+// The stream of a disk that replaced the user file may arrive before the updated spec.
 func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 	s, path, content := lender(t)
 	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.Now().Record.Revision()}
@@ -118,7 +118,7 @@ func TestUserFileIsReplicaInPlaceAfterHandover(t *testing.T) {
 	wantContent(t, path, content)
 }
 
-// The user takes the file for a leftover while it is the replica.
+// The user mistakes the file for a leftover while it is the replica.
 func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 	for name, other := range map[string][]byte{"deleted": nil, "replaced": []byte("another file of the user")} {
 		t.Run(name, func(t *testing.T) {

@@ -17,33 +17,34 @@ import (
 	"vmctl/vm/guard"
 )
 
-// waiting is a standby: a QEMU that waits beside the replica for the guest's state.
-// Started with the replica's memory and disks, it executes nothing before a takeover
-// has put it under the new epoch. Checkpoints are applied under it meanwhile.
+// standbyQEMU is a pre-started QEMU that waits for the guest's device state. It has the replica's
+// memory image and disks open while checkpoints are applied to them. It executes no guest code
+// until a failover has claimed it under the new epoch.
 type waiting struct {
 	*state.Machine
 	born     time.Time
 	hardware string                 // hash of the spec it was started with
-	files    map[string]os.FileInfo // memory, disks and QEMU's program, as they were opened
-	cds      []string               // in its drives
-	arrival  *arrival               // the guest that it waits for itself; nil: for a takeover
+	files    map[string]os.FileInfo // memory image, disks and QEMU binary at the time of the start
+	cds      []string               // CD images in its drives
+	arrival  *arrival               // the post-copy migration it waits for; nil if it waits for a failover
 }
 
-// Back-off between two starts of a standby that does not stay.
+// Range of the backoff between restarts of a failing standby.
 const (
 	firstStart = time.Second
 	lastStart  = 30 * time.Second
 )
 
 const (
-	// killedBound is how long a killed standby may take to be gone.
+	// standbyKillTimeout is how long a killed standby may take to exit.
 	killedBound = 15 * time.Second
-	// guardBound is how long its guard may take then, and to be ended if it does not.
+	// guardExitTimeout is how long its guard may then take to exit, and also limits killing a stuck
+	// guard.
 	guardBound = time.Second
 )
 
-// keepWaiting keeps a standby beside the replica, until ctx ends. One that is
-// ready then is left to the caller.
+// maintainStandby keeps a standby running for the replica until ctx is canceled. A standby that is
+// ready at that point is left running for the caller.
 func (s *StandbySide) keepWaiting(ctx context.Context) {
 	ticker := time.NewTicker(candidateEvery)
 	defer ticker.Stop()
@@ -97,7 +98,8 @@ func (s *StandbySide) keepWaiting(ctx context.Context) {
 	}
 }
 
-// fitWaiting ends a standby that runs and is not to, or could not take the guest.
+// stopStandbyIfUnfit stops the standby if reason is not empty or the standby could not resume the
+// guest.
 func (s *StandbySide) fitWaiting(ram, reason string) {
 	if s.waiting == nil {
 		return
@@ -110,8 +112,8 @@ func (s *StandbySide) fitWaiting(ram, reason string) {
 	}
 }
 
-// expect has a standby started while the first checkpoint is on its way: the memory that it
-// waits on is filled under it.
+// expectFirstCheckpoint triggers the start of a standby while the first checkpoint is still being
+// transferred. The memory image is filled while the standby has it open.
 func (s *StandbySide) expect(ctx context.Context, replica *checkpoint.Replica) {
 	if s.guest.Spec().NoStandby() != "" {
 		return
@@ -126,8 +128,8 @@ func (s *StandbySide) expect(ctx context.Context, replica *checkpoint.Replica) {
 	}
 }
 
-// waitBase gives the memory that a standby may wait on, or why there is to be
-// none.
+// standbyRAM returns the path of the memory image for a standby, or the reason why there should be
+// no standby.
 func (s *StandbySide) waitBase(ctx context.Context) (ram, reason string) {
 	now := s.guest.Now()
 	if why := now.Record.Spec.NoStandby(); why != "" {
@@ -146,17 +148,18 @@ func (s *StandbySide) waitBase(ctx context.Context) (ram, reason string) {
 		return "", "the guest has other disks than its replica"
 	case now.Lacks != "":
 		return "", now.Lacks
-	case status.Coming != "": // what is here beside it does not count any more
+	case status.Coming != "": // the incoming image supersedes the existing one
 		return status.Coming, ""
 	}
 	return status.RAMPath, ""
 }
 
-// startWaiting starts the standby. No lease is needed: it executes nothing, and
-// its guard lets it be claimed only under an epoch that is to come.
+// startStandby starts the standby. It needs no lease, because it executes no guest code and its
+// guard only allows a claim under a future epoch.
 func (s *StandbySide) startWaiting(ctx context.Context, ram string) error {
 	s.tell(api.StandbyStarting, "")
-	// Until that was told, the files of a guest that has lost its protection could be deleted.
+	// Check again: until the status was set, the files of a guest that had lost its protection
+	// could have been deleted.
 	if why := s.guest.Spec().NoStandby(); why != "" {
 		s.tell(api.StandbyOff, why)
 		return nil
@@ -164,7 +167,8 @@ func (s *StandbySide) startWaiting(ctx context.Context, ram string) error {
 	prepared := s.guest.Now().Place.Prepared
 	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Replica: true, Offline: true})
 	request.Layout.RAMFile = ram
-	// The trial of the peer's state speaks for the QEMU that is installed now.
+	// Track the QEMU binary too, because the compatibility check only covers the version installed
+	// now.
 	w, err := newWaiting(request.Spec, append(vm.Files(request.Spec, request.Layout, true), ram, s.host.Runner.Host.QEMU))
 	if err != nil {
 		return err
@@ -182,7 +186,7 @@ func (s *StandbySide) startWaiting(ctx context.Context, ram string) error {
 	return nil
 }
 
-// newWaiting looks at the files before they are opened.
+// newStandbyQEMU records the identity of the files before QEMU opens them.
 func newWaiting(spec vm.Spec, files []string) (*waiting, error) {
 	w := &waiting{born: time.Now(), hardware: string(records.Hardware(spec)), files: map[string]os.FileInfo{}}
 	for _, path := range files {
@@ -195,7 +199,8 @@ func newWaiting(spec vm.Spec, files []string) (*waiting, error) {
 	return w, nil
 }
 
-// unfit says why the standby could not take the guest as it is, with that memory.
+// unfitReason returns why the standby could not resume the guest with the memory image ram, or ""
+// if it could. Unlike mismatch, it also checks the CD drives.
 func (w *waiting) unfit(g *state.Guest, ram string) string {
 	if !slices.Equal(w.cds, vm.CDs(g.Spec(), g.Layout)) {
 		return "the guest has another CD"
@@ -203,7 +208,8 @@ func (w *waiting) unfit(g *state.Guest, ram string) string {
 	return w.misfit(g.Spec(), ram)
 }
 
-// misfit says why the standby could not take a checkpoint with that memory.
+// mismatch returns how spec, ram or the open files differ from those that the standby was started
+// with, or "" if they match.
 func (w *waiting) misfit(spec vm.Spec, ram string) string {
 	if w.hardware != string(records.Hardware(spec)) {
 		return "the hardware of the guest has changed"
@@ -220,11 +226,11 @@ func (w *waiting) misfit(spec vm.Spec, ram string) string {
 	return ""
 }
 
-// IsWaiting says whether there is a standby.
+// HasStandby reports whether a standby exists.
 func (s *StandbySide) IsWaiting() bool { return s.waiting != nil }
 
-// EndWaiting ends the standby if there is one, and waits until it is gone. Why is
-// for the log.
+// StopStandby kills the standby, if any, and waits for it to exit. reason is logged and shown in
+// the standby's status.
 func (s *StandbySide) EndWaiting(why string) {
 	w := s.waiting
 	if w == nil {
@@ -237,11 +243,11 @@ func (s *StandbySide) EndWaiting(why string) {
 	}
 	select {
 	case <-w.Guard().Dead():
-	case <-time.After(killedBound): // it hangs in the kernel; the next start says so
+	case <-time.After(killedBound): // stuck in the kernel; the next start reports it
 	}
 	select {
 	case <-w.Done():
-	case <-time.After(guardBound): // its guard does not answer and would stand in the way
+	case <-time.After(guardBound): // an unresponsive guard would block the next start
 		ctx, cancel := context.WithTimeout(context.Background(), guardBound)
 		defer cancel()
 		if err := guard.EndStuck(ctx, s.guest.Layout.GuardConfig()); err != nil && !errors.Is(err, guard.ErrGone) {
@@ -266,5 +272,5 @@ func (s *StandbySide) tell(word, reason string) {
 		return
 	}
 	s.guest.Change(func(s *state.State) { s.Standby = told })
-	s.host.Soon() // the owner shows it
+	s.host.Soon() // the owner displays the status
 }

@@ -11,12 +11,13 @@ import (
 	"vmctl/vm"
 )
 
-// A standby is good only for the hardware and the very files it was started with.
+// TestStandbyMismatch checks that a standby is valid only for the hardware and the exact files that
+// it was started with.
 func TestMisfit(t *testing.T) {
 	spec := vm.Spec{Name: "web", CPUs: 1, Memory: 128 * vm.MiB}
 	other := spec
 	other.CPUs = 2
-	unlike := spec // in what makes no other machine
+	unlike := spec // differs only in settings that are not virtual hardware
 	unlike.Standby, unlike.Isolation = new(bool), vm.IsolationStop
 	tests := map[string]struct {
 		spec   vm.Spec
@@ -57,7 +58,8 @@ func TestMisfit(t *testing.T) {
 	}
 }
 
-// What the user has said last holds, whatever the guest was at the checkpoint.
+// TestRunStateAfterResume checks that the user's last pause or resume command overrides the
+// checkpoint's run state.
 func TestStateAfterACheckpoint(t *testing.T) {
 	t.Parallel()
 	yes, no := true, false

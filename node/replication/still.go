@@ -24,45 +24,47 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Instants are those at which a guest is taken to be kept, one at a time.
+// Capturer takes point-in-time captures of one guest for snapshots and backups, one at a time.
 type Instants struct {
 	side  *Side
 	guest *state.Guest
 	host  *Host
 
-	once sync.Mutex // held while the guest's memory is taken once, or its protection begins
+	once sync.Mutex // held during a capture, a hotplug and the creation of a protector
 	kept atomic.Pointer[memory.Baseline]
 }
 
-// Last is the memory of the guest's last snapshot; nil: it is not known.
+// LastBaseline returns the memory baseline of the guest's last snapshot, or nil if it is unknown.
 func (s *Instants) Last() *memory.Baseline { return s.kept.Load() }
 
-// Instant is a guest as it was at one instant, while it goes on. Close follows.
+// Capture is a point-in-time view of a guest that stays readable while the guest keeps running. The
+// caller must close it.
 type Instant struct {
 	checkpoint.Still
 	of      *Instants
-	machine *state.Machine // nil: it is off
-	dir     string         // of sockets, if it is off
-	inQEMU  []string       // earlier snapshots for which QEMU has a bitmap of their own
-	kept    bool           // there is a snapshot of it
-	id      string         // of the snapshot that is made of it
+	machine *state.Machine // nil if the guest is stopped
+	dir     string         // socket directory, if the guest is stopped
+	inQEMU  []string       // earlier snapshots that have their own dirty bitmap in QEMU
+	kept    bool           // a snapshot of the capture has been stored
+	id      string         // ID of that snapshot
 }
 
-// viewsDir has what the guest has overwritten since an instant that is still looked at.
+// viewsDir returns the directory for the old content of blocks that the guest overwrites while a
+// capture is open.
 func (s *Instants) viewsDir() string { return filepath.Join(s.guest.Layout.State, "views") }
 
-// Taking says how a running or paused guest is taken.
+// CaptureOptions control how a guest is captured.
 type Taking struct {
-	ID      string // of the snapshot
-	Memory  bool   // with it
-	Passing bool   // the snapshot is removed soon, so its changed blocks are not stored
-	Quiesce bool   // the guest's agent freezes its file systems meanwhile
-	// Usable says whether an earlier snapshot is there with its memory: then only what has changed
-	// since is copied.
+	ID      string // ID of the snapshot
+	Memory  bool   // include the guest's memory
+	Passing bool   // the snapshot is removed soon, so do not track changed blocks
+	Quiesce bool   // freeze the guest's file systems during the capture
+	// IsUsableBase reports whether an earlier snapshot still exists and includes memory. If so,
+	// only the pages that have changed since are copied.
 	Usable func(id string) bool
 }
 
-// Take takes a guest at one instant.
+// CaptureLive captures a running or paused guest.
 func (s *Instants) Take(ctx context.Context, m *state.Machine, how Taking) (taken *Instant, err error) {
 	id, withMemory := how.ID, how.Memory
 	taken = &Instant{of: s, machine: m, id: id}
@@ -94,7 +96,7 @@ func (s *Instants) Take(ctx context.Context, m *state.Machine, how Taking) (take
 			take.Spool.Baseline = last
 		}
 	}
-	if p := s.guest.Now().Protector; p != nil && p.Copies() { // it numbers the guest's pauses
+	if p := s.guest.Now().Protector; p != nil && p.Copies() { // the protector numbers the guest's pauses
 		taken.Still, err = p.Still(ctx, take, withMemory)
 		return taken, err
 	}
@@ -110,33 +112,35 @@ func (s *Instants) Take(ctx context.Context, m *state.Machine, how Taking) (take
 	return taken, err
 }
 
-// Forget has the next instant have all of the guest's memory.
+// DropBaseline discards the memory baseline, so that the next capture copies all of the guest's
+// memory.
 func (i *Instant) Forget() { i.of.kept.Swap(nil).Close() }
 
-// TakeOff takes a guest that is off. Whoever starts it meanwhile is not kept from that: Same
-// says so then.
+// CaptureOffline captures a stopped guest. It does not prevent the guest from being started;
+// CheckValid fails in that case.
 func (s *Instants) TakeOff(ctx context.Context, how Taking) (taken *Instant, err error) {
 	if !how.Passing {
 		s.track(ctx, nil, how.ID)
 	}
 	taken = &Instant{of: s, id: how.ID, Still: checkpoint.Still{Time: time.Now(), RunState: string(vm.StateStopped)}}
-	taken.dir, err = os.MkdirTemp(s.host.Place.Runtime, "t-") // what a killed agent leaves of it, the next one removes
+	taken.dir, err = os.MkdirTemp(s.host.Place.Runtime, "t-") // after a crash the next agent removes it
 	return taken, errors.Join(err, taken.Same())
 }
 
-// Same says whether what is read is still the guest as it was.
+// CheckValid returns an error if reads may no longer return the captured state, because the stopped
+// guest was started or changed owner.
 func (i *Instant) Same() error {
 	if i.machine != nil {
-		return nil // QEMU says so
+		return nil // QEMU fails the reads itself
 	}
 	return still(i.of.guest.Now())
 }
 
-// errEnded: what was taken of a guest cannot be read without its QEMU.
+// errExitedDuringCapture is returned when QEMU exits, because a live capture is read through QEMU.
 var errEnded = errors.New("the guest has ended before all of its disks were read")
 
-// Changes waits until the guest cannot be read any more as it was, and says why; nil: ctx has
-// ended.
+// WaitInvalid blocks until the capture can no longer be read, and returns the reason. It returns
+// nil if ctx is canceled first.
 func (i *Instant) Changes(ctx context.Context) error {
 	if i.machine != nil {
 		select {
@@ -152,7 +156,7 @@ func (i *Instant) Changes(ctx context.Context) error {
 	return ErrStarted
 }
 
-// Disk opens the i-th disk as it was.
+// OpenDisk opens the captured content of the disk with the given index.
 func (i *Instant) Disk(ctx context.Context, number int) (shown snapshot.Shown, err error) {
 	if i.machine == nil {
 		opened, err := i.of.side.show(ctx, i.of.guest.Spec().Disks[number], filepath.Join(i.dir, strconv.Itoa(number)), true)
@@ -174,7 +178,7 @@ func (i *Instant) Disk(ctx context.Context, number int) (shown snapshot.Shown, e
 	return shown, nil
 }
 
-// Earlier are the snapshots since which it is known what has changed on the disks.
+// TrackedSnapshots returns the earlier snapshots since which the changed disk blocks are known.
 func (i *Instant) Earlier(ctx context.Context) ([]string, error) {
 	stored := i.of.guest.Ledger().Snapshots()
 	if i.machine == nil {
@@ -186,7 +190,8 @@ func (i *Instant) Earlier(ctx context.Context) ([]string, error) {
 	return slices.Concat(i.inQEMU, stored), err
 }
 
-// Changed says where a disk may have changed since one of them.
+// ChangedExtents returns the extents of a disk that may have changed since earlier, which is one of
+// TrackedSnapshots.
 func (i *Instant) Changed(ctx context.Context, number int, earlier string) (repository.Extents, error) {
 	if !slices.Contains(i.inQEMU, earlier) {
 		return i.tracked(ctx, number, earlier)
@@ -204,8 +209,8 @@ func (i *Instant) Changed(ctx context.Context, number int, earlier string) (repo
 	return snapshot.Marked(client)
 }
 
-// Kept says that there is a snapshot of this instant: from now on what changes is known since
-// then, and since no earlier one.
+// Commit records that a snapshot of this capture has been stored. From now on changes are tracked
+// relative to that snapshot only.
 func (i *Instant) Kept(ctx context.Context) error {
 	i.kept = true
 	if i.Baseline != nil {
@@ -223,7 +228,7 @@ func (i *Instant) Kept(ctx context.Context) error {
 	return errors.Join(err, i.machine.Views().Forget(ctx, func(id string) bool { return id != i.id }))
 }
 
-// Close lets go of what was taken.
+// Close releases the capture's resources.
 func (i *Instant) Close(ctx context.Context) error {
 	i.of.guest.Ledger().Untrack(i.id)
 	if i.machine == nil {
@@ -235,19 +240,19 @@ func (i *Instant) Close(ctx context.Context) error {
 	if !i.kept {
 		err = errors.Join(err, i.machine.Views().Forget(ctx, func(id string) bool { return id == i.id }))
 	}
-	if errors.Is(err, vm.ErrClosed) { // it has ended
+	if errors.Is(err, vm.ErrClosed) { // QEMU has exited
 		err = nil
 	}
 	return errors.Join(err, i.Still.Close(), os.RemoveAll(i.of.viewsDir()))
 }
 
-// endLeft ends what an earlier agent has left of an instant.
+// recoverInterrupted cleans up a capture that a previous agent left open.
 func (s *Instants) endLeft(ctx context.Context, m *state.Machine) {
 	if _, err := os.Lstat(s.viewsDir()); errors.Is(err, fs.ErrNotExist) {
 		return
 	}
 	if m.Adopted && s.guest.Spec().Protection.Level != vm.ProtectNone {
-		// QEMU answers nobody while it waits for writes that the mirrors hold back.
+		// QEMU's monitor blocks while it waits for writes that the mirrors hold back.
 		if err := s.side.detach(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}

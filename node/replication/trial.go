@@ -17,23 +17,23 @@ import (
 	"vmctl/vm"
 )
 
-// How often it is asked: a QEMU may be upgraded at any time, on either side.
+// The compatibility check is repeated, because QEMU may be upgraded on either node at any time.
 const (
 	trialEvery      = 20 * time.Second
 	trialRetryFirst = time.Second
 	trialRetryLast  = 30 * time.Second
-	// refusalLife is how long a refusal is believed: what kept a QEMU from loading a state
-	// may have been the peer's at that moment, such as its lack of memory.
+	// refusalTTL is how long a negative verdict is cached. The load may have failed for a temporary
+	// reason, such as a lack of memory on the peer.
 	refusalLife = 5 * time.Minute
 )
 
-// alarmTrial stands while the peer's QEMU would not load the guest's state.
+// alarmIncompatible is raised while the peer's QEMU cannot load the guest's state.
 const alarmTrial = "state-would-not-load"
 
-// Trials holds what was found out, and has one trial made at a time: it costs half a
-// second of a CPU.
+// CompatChecker caches the verdicts of compatibility checks, which test whether the peer's QEMU can
+// load a guest's state. It allows one check at a time, because each costs half a CPU second.
 type Trials struct {
-	making    chan struct{} // has a token while one is made
+	making    chan struct{} // semaphore of capacity 1
 	installed *vm.Installed
 
 	mu    sync.Mutex
@@ -45,12 +45,13 @@ type knownVerdict struct {
 	at time.Time
 }
 
-// NewTrials knows nothing yet.
+// NewCompatChecker returns a CompatChecker with an empty cache.
 func NewTrials(installed *vm.Installed) *Trials {
 	return &Trials{making: make(chan struct{}, 1), installed: installed, known: map[trialPair]knownVerdict{}}
 }
 
-// trialPair is what a verdict is about: a shape and the programs of both sides.
+// compatKey identifies a verdict by the virtual hardware and the QEMU builds that save and load the
+// state.
 type trialPair struct{ shape, saves, loads string }
 
 func (t *Trials) recall(pair trialPair) (records.TrialVerdict, bool) {
@@ -60,7 +61,7 @@ func (t *Trials) recall(pair trialPair) (records.TrialVerdict, bool) {
 	return verdict.TrialVerdict, ok && (verdict.Loads || time.Since(verdict.at) < refusalLife)
 }
 
-// learn says whether the verdict is another one than before.
+// store caches a verdict and reports whether it is new or differs from the previous verdict.
 func (t *Trials) learn(pair trialPair, verdict records.TrialVerdict) (news bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -69,7 +70,8 @@ func (t *Trials) learn(pair trialPair, verdict records.TrialVerdict) (news bool)
 	return !ok || before.TrialVerdict != verdict
 }
 
-// KeepTried knows whether the peer could resume a running guest, while it runs.
+// WatchCompat periodically checks whether the peer could resume the running guest, until ctx is
+// canceled.
 func (s *Side) KeepTried(ctx context.Context) {
 	name := s.guest.Name()
 	defer s.endAlarms(alarmTrial)
@@ -97,15 +99,15 @@ func (s *Side) KeepTried(ctx context.Context) {
 		s.tellTrial(name, found)
 		soon, cancel := context.WithTimeout(ctx, wait)
 		_ = s.guest.Await(soon, func(now *state.State) bool {
-			back := found.Reason != "" && !linked && now.Phase == state.Synced // the peer that could not be asked
+			back := found.Reason != "" && !linked && now.Phase == state.Synced // the unreachable peer is back
 			return now.Level() != level || back || !reflect.DeepEqual(shape, vm.Shape(now.Record.Spec))
 		})
 		cancel()
 	}
 }
 
-// TryNow finds out whether the peer could resume the running guest as it is, whatever its
-// protection. An error says why nobody knows.
+// CheckCompat checks whether the peer could resume the running guest, whatever its protection
+// level. An error means that no verdict could be obtained.
 func (s *Side) TryNow(ctx context.Context) (api.Trial, error) {
 	verdict, err := s.try(ctx)
 	switch {
@@ -117,8 +119,9 @@ func (s *Side) TryNow(ctx context.Context) (api.Trial, error) {
 	return api.Trial{State: api.TrialRefused, Reason: events.OneLine(verdict.Reason)}, nil
 }
 
-// tellTrial tells people what a trial found out. What was known, to an earlier agent
-// too, stays known while the peer cannot be asked: it is about programs, not about links.
+// reportCompat publishes the result of a check and updates the alarm. An earlier verdict, even one
+// from a previous agent, stands while the peer is unreachable, because it depends on the QEMU
+// builds and not on the link.
 func (s *Side) tellTrial(name string, found api.Trial) {
 	now := s.guest.Now()
 	unasked := found.State == api.TrialUnknown && now.Record.Spec.Protection.Resumes()
@@ -133,7 +136,8 @@ func (s *Side) tellTrial(name string, found api.Trial) {
 		fmt.Sprintf("after a takeover, the peer could only boot %s from its disks, not resume it: %s. Install the same QEMU on both nodes, and use a CPU model that both hosts support", name, found.Reason))
 }
 
-// try asks the peer, and has it load a state if that is news.
+// runCompatCheck asks the peer for its QEMU build and, unless a verdict is cached, has it load a
+// test state.
 func (s *Side) try(ctx context.Context) (verdict records.TrialVerdict, err error) {
 	defer func() {
 		if err != nil {

@@ -11,7 +11,8 @@ import (
 	"vmctl/node/state"
 )
 
-// TestVerdictIsOfAPair: what is known of two programs says nothing of others.
+// TestVerdictAppliesOnlyToItsKey checks that a cached verdict is not used for other hardware or
+// other QEMU builds.
 func TestVerdictIsOfAPair(t *testing.T) {
 	trials := NewTrials(nil)
 	known := trialPair{"shape", "a", "b"}
@@ -26,8 +27,8 @@ func TestVerdictIsOfAPair(t *testing.T) {
 	}
 }
 
-// TestRefusalIsAskedAgain: the peer may have lacked something for a moment. What has loaded
-// once loads.
+// TestOnlyRefusalsExpire checks that a negative verdict, which may have a temporary cause, expires
+// and that a positive verdict does not.
 func TestRefusalIsAskedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		trials, refused, loads := NewTrials(nil), trialPair{"shape", "a", "b"}, trialPair{"shape", "a", "a"}
@@ -50,8 +51,8 @@ func TestRefusalIsAskedAgain(t *testing.T) {
 	})
 }
 
-// TestTrialAlarmDoesNotFlap: that the peer would not load the guest's state stands while
-// the peer cannot be asked, and while one agent follows another.
+// TestCompatAlarmDoesNotFlap checks that the alarm stays raised while the peer is unreachable and
+// across an agent restart.
 func TestTrialAlarmDoesNotFlap(t *testing.T) {
 	t.Parallel()
 	s := newSide(t)

@@ -10,16 +10,17 @@ import (
 	"vmctl/vm/disk"
 )
 
-// A disk returns to the user's file by an ordinary move. The outdated file is renamed first,
-// and is deleted only when the disk is complete under its name.
+// A disk returns to the user's path= file by an ordinary relocation. The outdated file is renamed
+// first, and is deleted only after the disk is complete under the original name.
 
-// background is a move or a verification that no user waits for.
+// backgroundJob is a preemptible relocation or verification that no user waits for.
 type background struct {
 	cancel context.CancelFunc
 	done   chan struct{}
 }
 
-// BeginBackground is Begin for a move that gives way to users' commands; see Preempt.
+// TryBeginBackground is like TryBegin, for a relocation that yields to user commands. Preempt calls
+// cancel.
 func (s *Moves) BeginBackground(cancel context.CancelFunc) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -30,7 +31,7 @@ func (s *Moves) BeginBackground(cancel context.CancelFunc) bool {
 	return true
 }
 
-// Preempt cancels a background move, if there is one, and waits for its end.
+// Preempt cancels the background relocation, if there is one, and waits for it to end.
 func (s *Moves) Preempt() {
 	s.mu.Lock()
 	move := s.background
@@ -41,13 +42,14 @@ func (s *Moves) Preempt() {
 	}
 }
 
-// vacate renames the user's outdated file, and returns the path at which its successor is made.
+// renameOutdated renames the user's outdated file and returns the path at which to create its
+// successor.
 func vacate(path string) (string, error) {
 	target := disk.Target(path)
 	if disk.Missing(target) {
 		return target, nil
 	}
-	if outdated := target + state.OutdatedSuffix; !disk.Missing(outdated) { // it is not this move's to delete
+	if outdated := target + state.OutdatedSuffix; !disk.Missing(outdated) { // this relocation must not delete that file
 		if err := disk.Rename(outdated, disk.UnusedPath(target+".old")); err != nil {
 			return "", err
 		}

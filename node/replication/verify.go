@@ -19,15 +19,16 @@ import (
 	"vmctl/vm"
 )
 
-// tellEvery is how often the progress of a verification is told.
+// verifyProgressInterval is how often a verification reports its progress.
 const tellEvery = 250 * time.Millisecond
 
-// alarmDiffers stands from when a replica that counted was found to differ until it
-// counts again.
+// alarmDiffers is raised when a replica that was in sync is found to differ, and cleared when it is
+// in sync again.
 const alarmDiffers = "replica-differed"
 
-// Verify compares the guest's disks and memory with its replica, and waits for the repair of what
-// differs; gently leaves the disks and the link alone half of the time.
+// Verify compares the guest's disks and memory with the replica, and waits until any differences
+// are repaired. If inBackground is set, it idles half of the time to spare the disks and the link,
+// and a foreground verification preempts it.
 func (s *Side) Verify(ctx context.Context, tell func(api.Verification), gently bool) (api.Verification, error) {
 	now, name := s.guest.Now(), s.guest.Name()
 	switch {
@@ -46,7 +47,7 @@ func (s *Side) Verify(ctx context.Context, tell func(api.Verification), gently b
 		this := &background{cancel, make(chan struct{})}
 		s.background.Store(this)
 		defer func() { cancel(); s.background.Store(nil); close(this.done) }()
-	} else if other := s.background.Load(); other != nil { // the user's comes first
+	} else if other := s.background.Load(); other != nil { // a user's verification takes priority
 		other.cancel()
 		<-other.done
 	}
@@ -72,7 +73,7 @@ func (s *Side) verify(ctx context.Context, p *checkpoint.Protector, tell func(ap
 		if len(now.Differs) > 0 {
 			s.differed(now.Differs)
 		} else if gently {
-			task.Pause(ctx, min(time.Since(step), time.Second)) // as long as the step before took
+			task.Pause(ctx, min(time.Since(step), time.Second)) // as long as the previous step took
 			step = time.Now()
 		}
 		if time.Since(told) < tellEvery {
@@ -110,7 +111,7 @@ func (s *Side) verify(ctx context.Context, p *checkpoint.Protector, tell func(ap
 	return v, s.keepVerified(v)
 }
 
-// verifyMemory adds the comparison of the guest's memory to that of its disks.
+// verifyMemory compares the guest's memory with the replica's and adds the result to v.
 func (s *Side) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *api.Verification, tell func(api.Verification), gently bool) error {
 	told, step := time.Now(), time.Now()
 	found, err := p.VerifyMemory(ctx, func(now checkpoint.MemoryVerified) {
@@ -137,8 +138,8 @@ func (s *Side) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *api
 	return err
 }
 
-// awaitRepair waits until the replica counts again. Compare and checkpoint are
-// the protector's business; it goes on whoever waits.
+// awaitRepair waits until the replica is in sync again. The protector performs the resync and the
+// checkpoint, and continues even if the caller stops waiting.
 func (s *Side) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *api.Verification, tell func(api.Verification)) error {
 	ticker := time.NewTicker(tellEvery)
 	defer ticker.Stop()
@@ -162,7 +163,7 @@ func (s *Side) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *api.
 	}
 }
 
-// differed raises the alarm about a replica that is being repaired.
+// onReplicaDiffers raises the alarm for a replica that differs and is being repaired.
 func (s *Side) differed(ranges []mirror.Range) {
 	name := s.guest.Name()
 	s.guest.Note(func(s *state.State) { s.Differs = true })
@@ -170,8 +171,8 @@ func (s *Side) differed(ranges []mirror.Range) {
 		"the replica of %s was complete, but differs from the disks: %s. The replica is outdated now, and all data is compared again", name, rangesText(ranges)))
 }
 
-// repaired ends that alarm when the replica counts again, or, with a protector
-// of nil, when there is none any more.
+// onReplicaRepaired clears alarmDiffers when the replica is in sync again. It is called with a nil
+// protector when replication ends.
 func (s *Side) repaired(p *checkpoint.Protector) {
 	var differs bool
 	s.guest.Note(func(s *state.State) { differs, s.Differs = s.Differs, false })
@@ -186,7 +187,7 @@ func (s *Side) repaired(p *checkpoint.Protector) {
 	s.host.Alarms.Set(alarmDiffers, name, false, "")
 }
 
-// rangesText lists the first ranges.
+// rangesText formats the first few ranges for a message.
 func rangesText(ranges []mirror.Range) string {
 	const most = 16
 	var words []string
@@ -212,7 +213,7 @@ func (s *Side) keepVerified(v api.Verification) error {
 	return nil
 }
 
-// LastVerified is the last complete verification; nil if there was none here.
+// LastVerified returns the last verification completed on this node, or nil if there is none.
 func (s *Side) LastVerified() *api.Verification {
 	var row store.Row[records.Verified]
 	err := s.host.DB.View(func(tx *store.Tx) (err error) {
@@ -220,7 +221,7 @@ func (s *Side) LastVerified() *api.Verification {
 		return err
 	})
 	if err != nil {
-		return nil // also one that cannot be read: the next one writes it anew
+		return nil // includes an unreadable record, which the next verification overwrites
 	}
 	r := row.Value
 	return &api.Verification{VM: s.guest.Name(), State: r.State, Time: api.Time{Time: r.Time}, ComparedBytes: r.Compared, TotalBytes: r.Compared,

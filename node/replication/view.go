@@ -9,9 +9,9 @@ import (
 	"vmctl/snapshot/mirror"
 )
 
-// View is what people see of the replica on the peer. A resync has a progress from 0
-// to 1, and the time that is left if that is known. Of one that was complete when the peer
-// was heard last, nobody knows whether it is.
+// ReplicaStatus returns the API view of the peer's replica. During a resync it includes the
+// progress from 0 to 1 and, if known, the remaining time. A synced replica is shown as connecting
+// while the peer is unreachable, because its real state is unknown.
 func View(now state.State, heard bool) api.Replica {
 	view := api.Replica{State: string(now.Phase), Reason: now.Reason}
 	if now.Phase == state.Synced && !heard {
@@ -32,8 +32,8 @@ func View(now state.State, heard bool) api.Replica {
 	return view
 }
 
-// resyncView is the resync under way, or the last one of the present link; without
-// a link, what the next one has to do at least.
+// resyncView describes the running resync, or the last resync of the current connection. Without a
+// connection it returns the minimum that the next resync has to copy.
 func resyncView(s mirror.State) *api.Resync {
 	if s.Phase == mirror.Detached {
 		return &api.Resync{DirtyBytes: s.Dirty}
@@ -46,7 +46,7 @@ func resyncView(s mirror.State) *api.Resync {
 		HoleBytes: s.Skipped, BytesPerSecond: int64(s.Rate(time.Now())), Reason: s.Reason}
 }
 
-// resyncText says what a resync that is over was about.
+// resyncText summarizes a completed resync for the event log.
 func resyncText(s mirror.State) string {
 	because := ""
 	if s.Reason != "" {

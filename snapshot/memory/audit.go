@@ -2,10 +2,10 @@ package memory
 
 import "fmt"
 
-// Audit checks about so many bytes of the running guest's memory against their hashes, and says
-// whether it has reached the end of the memory; the next call starts over then. If a page has
-// changed that the tracker calls clean, the guest falls back to hashing, which repairs every
-// destination, and the error is an ErrMissed.
+// Audit checks roughly the given number of bytes of the running guest's memory against their
+// hashes. It reports whether it reached the end of memory, in which case the next call starts over.
+// If a page has changed that the tracker reports as clean, Audit returns ErrMissedWrite and the
+// guest falls back to hashing, which repairs every destination.
 func (c *Copy) Audit(bytes int64) (end bool, err error) {
 	r := newReader(hashKey)
 	defer r.release()
@@ -26,21 +26,21 @@ func (c *Copy) Audit(bytes int64) (end bool, err error) {
 	return false, nil
 }
 
-// RewindAudit has the next Audit start at the first page.
+// RewindAudit makes the next Audit start at the first page.
 func (c *Copy) RewindAudit() { c.audited = 0 }
 
 func (c *Copy) auditBlock(r *reader, block uint64) error {
 	known, suspects := c.hashes.of(block), c.pending.mask(block)&^c.pending.words[block]
-	// The second look is for a page that the balloon was clearing during the first.
+	// Check twice, because the balloon may have been clearing a page during the first pass.
 	for range 2 {
 		differ, err := r.differing(c.image, block, suspects, known)
 		if err != nil || differ == 0 {
 			return err
 		}
-		// The tracker is asked after the read, so it knows of every write that the read has seen.
+		// Query the tracker after the read, so that it includes every write that the read saw.
 		suspects = differ &^ c.log.dirtyIn(c.cursor, block)
 		for n := range bitsOf(suspects) {
-			if r.sums[n] == zeroHash { // the balloon punches holes, which is no write
+			if r.sums[n] == zeroHash { // the balloon punches holes, which trackers do not see as writes
 				c.log.Mark(Run{block*blockPages + n, 1})
 				suspects &^= 1 << n
 			}

@@ -6,9 +6,9 @@ import (
 	"io"
 )
 
-// EncodeRuns reads pages of an image and hands them to emit in chunks, as Encode
-// does and not compressed: what is about to be overwritten, so that it can be put
-// back. Runs must rise.
+// EncodeRuns reads the given pages of image and passes them to emit as uncompressed chunks in the
+// format of Encoder.Encode. It is used to save pages before they are overwritten, so that they can
+// be restored. The runs must be in ascending order.
 func EncodeRuns(image io.ReaderAt, runs []Run, emit func(Chunk) error) (sum Summary, err error) {
 	e, digest, page := &Encoder{pages: make([]byte, 0, blockSize)}, NewDigest(), make([]byte, PageSize)
 	flush := func() error {

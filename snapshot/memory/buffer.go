@@ -7,14 +7,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Buffer holds changed pages until they are sent. A page that is copied again takes no more room.
-// Its memory is outside the Go heap, and is taken only as it is used.
+// Buffer holds changed pages until they are sent. Copying a page again reuses its slot. The
+// buffer's memory is outside the Go heap and is allocated on first use.
 type Buffer struct {
 	pages *Delta
-	slots map[uint64]int // offsets in data; a page without one is all zeros
+	slots map[uint64]int // page number to offset in data; a page without a slot is all zeros
 	data  []byte
 	used  int
-	warm  int // what recent rounds have used; it stays allocated
+	warm  int // bytes used by recent rounds, which stay allocated
 	held  atomic.Int64
 }
 
@@ -26,16 +26,17 @@ func newBuffer(image *Image) (*Buffer, error) {
 	return &Buffer{pages: NewDelta(image.Pages()), slots: map[uint64]int{}, data: data}, nil
 }
 
-// Pages is the set of pages in the buffer.
+// Pages returns the set of pages in the buffer.
 func (b *Buffer) Pages() *Delta { return b.pages }
 
-// Used is how many bytes these pages take; zero pages take none.
+// Used returns how many bytes the buffered pages occupy. Zero pages occupy none.
 func (b *Buffer) Used() int64 { return int64(b.used) }
 
-// Held is how many bytes of memory the buffer has allocated. It may be called at any time.
+// Allocated returns how many bytes of memory the buffer has allocated. It is safe for concurrent
+// use.
 func (b *Buffer) Held() int64 { return b.held.Load() }
 
-// slot returns where a page is to be copied to, or nil for a zero page that needs no room.
+// slot returns the slice to copy a page into, or nil for a zero page that has no slot.
 func (b *Buffer) slot(page uint64, zero bool) []byte {
 	at, has := b.slots[page]
 	if !has {
@@ -58,7 +59,7 @@ func (b *Buffer) page(page uint64) []byte {
 
 // Reset empties the buffer.
 func (b *Buffer) Reset() {
-	if b.used > 16<<20 { // clearing a map costs what it has once held
+	if b.used > 16<<20 { // clearing a map costs time proportional to its peak size
 		b.slots = map[uint64]int{}
 	}
 	clear(b.slots)
@@ -66,14 +67,14 @@ func (b *Buffer) Reset() {
 	b.warm, b.used = max(b.warm, b.used), 0
 }
 
-// Trim frees the memory that recent rounds have not used, and all above most bytes. Memory that is
-// kept spares the next pause its page faults.
+// Trim frees the memory that recent rounds have not used, and all unused memory above limit bytes.
+// Retaining some memory avoids page faults during the next pause.
 func (b *Buffer) Trim(most int64) {
 	const step = 1 << 20
 	b.warm = min(b.warm-b.warm/8, int(most))
 	keep := (max(b.warm, b.used) + step - 1) / step * step
 	if held := int(b.held.Load()); held > keep {
-		_ = unix.Madvise(b.data[keep:held], unix.MADV_DONTNEED) // it cannot fail for this mapping
+		_ = unix.Madvise(b.data[keep:held], unix.MADV_DONTNEED) // cannot fail for this mapping
 		b.held.Store(int64(keep))
 	}
 }

@@ -8,13 +8,13 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// A chunk, little-endian:
+// A chunk has this layout, with little-endian integers:
 //
 //	u64 xxhash64 of all that follows
 //	u8  version, u8 flags (1: payload is zstd, 2: S2), u16 zero
-//	u32 number of runs, u32 payload length as stored, u32 payload length as pages
-//	per run: u64 first page, u32 pages with the top bit set for zero pages
-//	payload: the pages of the runs that are not zero, in order
+//	u32 number of runs, u32 stored payload length, u32 uncompressed payload length
+//	per run: u64 first page, u32 page count with the top bit set for zero pages
+//	payload: the pages of the non-zero runs, in order
 const (
 	chunkVersion = 1
 	chunkHeader  = 8 + 4 + 3*4
@@ -23,39 +23,39 @@ const (
 	flagS2       = 2
 	zeroBit      = 1 << 31
 
-	// maxRuns bounds the list of a chunk; zero runs have no payload to do so.
+	// maxRuns limits the runs in a chunk. The payload limit is not enough, because zero runs have
+	// no payload.
 	maxRuns = 1024
 
-	// MaxChunk is the largest encoded chunk, in bytes.
+	// MaxChunkSize is the maximum size of an encoded chunk in bytes.
 	MaxChunk = chunkHeader + maxRuns*runSize + blockSize
 )
 
-// Errors of chunks and targets.
+// Errors for a damaged chunk and for pages outside the image.
 var (
 	ErrChunk  = errors.New("damaged chunk of guest RAM")
 	ErrBounds = errors.New("pages outside the guest's RAM")
 )
 
-// Chunk is an encoded part of a delta: up to 256 KiB of pages, any number of
-// zero pages. It can be checked and applied on its own, any number of times.
+// Chunk is an encoded batch of pages: up to 256 KiB of data and any number of zero pages. A chunk
+// can be checked and applied on its own, and applying it is idempotent.
 type Chunk []byte
 
-// sum is the chunk's own checksum, as stored in it.
+// sum returns the checksum stored in the chunk.
 func (c Chunk) sum() uint64 { return binary.LittleEndian.Uint64(c) }
 
-// PageBytes is how many bytes of pages an encoded chunk stands for, zero pages
-// left out.
+// PageBytes returns the uncompressed size of the chunk's pages, excluding zero pages.
 func (c Chunk) PageBytes() int { return int(binary.LittleEndian.Uint32(c[20:])) }
 
-// part is one run of a decoded chunk.
+// chunkRun is one run of a decoded chunk.
 type part struct {
 	Run
 	zero bool
 }
 
-// parse checks everything about a chunk but the compression: its checksum, its
-// lengths, and that its runs lie inside an image of that many pages. The
-// payload returned is as stored.
+// parseChunk validates everything except the compressed data: the checksum, the lengths, and that
+// all runs lie inside an image of the given number of pages. It appends the runs to parts, and
+// returns the payload as stored and its uncompressed size.
 func parse(chunk Chunk, pages uint64, parts []part) (_ []part, payload []byte, raw int, err error) {
 	bad := func(format string, args ...any) ([]part, []byte, int, error) {
 		return parts, nil, 0, fmt.Errorf("%w: %s", ErrChunk, fmt.Sprintf(format, args...))
@@ -94,19 +94,19 @@ func parse(chunk Chunk, pages uint64, parts []part) (_ []part, payload []byte, r
 	return parts, chunk[chunkHeader+int(runs)*runSize:], int(size), nil
 }
 
-// Digest is a running checksum over the chunks of a delta, in order: the same
-// at both ends only if no chunk was lost, added, changed or moved.
+// Digest is a running checksum over a sequence of chunks. Sender and receiver get the same value
+// only if no chunk was lost, added, changed or reordered.
 type Digest struct{ hash xxhash.Digest }
 
-// NewDigest returns the digest of a delta without chunks.
+// NewDigest returns an empty digest.
 func NewDigest() *Digest {
 	d := &Digest{}
 	d.hash.Reset()
 	return d
 }
 
-// Add takes in the next chunk. Only its checksum and length enter, as the
-// content has been or will be compared with that checksum on its own.
+// Add adds the next chunk. It hashes only the chunk's checksum and length, because the content is
+// verified against that checksum separately.
 func (d *Digest) Add(chunk Chunk) {
 	var b [12]byte
 	if len(chunk) >= 8 {
@@ -116,5 +116,5 @@ func (d *Digest) Add(chunk Chunk) {
 	_, _ = d.hash.Write(b[:])
 }
 
-// Sum is the digest so far.
+// Sum returns the digest of the chunks added so far.
 func (d *Digest) Sum() uint64 { return d.hash.Sum64() }

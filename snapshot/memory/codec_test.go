@@ -66,9 +66,9 @@ func TestPeerFollowsTheSource(t *testing.T) {
 			scribble(rng, g.ram, rng.IntN(600))
 			catchUp(t, c)
 			instant := slices.Clone(g.ram)
-			scribble(rng, g.ram, 50) // the guest runs on while its delta is sent
+			scribble(rng, g.ram, 50) // the guest keeps running while its pages are sent
 			if rng.IntN(3) == 0 {
-				continue // this checkpoint is lost: its pages go with the next
+				continue // this checkpoint is lost, so its pages are sent with the next
 			}
 			chunks, sum := encode(t, c, EncodeOptions{Compress: seed%2 == 0, Quick: func() bool { return seed%4 == 0 }})
 			if sum.Pages+sum.Zeros != c.buffer.pages.Pages() || sum.Chunks != uint64(len(chunks)) {
@@ -107,8 +107,8 @@ func TestDigestSeesOrderLossAndChange(t *testing.T) {
 	}
 }
 
-// Every flipped bit of a chunk must be found, and a chunk with a right checksum
-// but wrong content must be refused.
+// TestDamagedChunksAreRefused checks that every flipped bit is detected, and that a chunk with a
+// valid checksum but invalid content is rejected.
 func TestDamagedChunksAreRefused(t *testing.T) {
 	g := newGuest(t, 1<<20)
 	c := g.copy(t, nil)
@@ -180,7 +180,7 @@ func FuzzDecoder(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Fuzz(func(t *testing.T, data []byte, sign bool) {
-		if sign { // reach behind the checksum
+		if sign { // get past the checksum check
 			data = append(make([]byte, 8), data...)
 			binary.LittleEndian.PutUint64(data, xxhash.Sum64(data[8:]))
 		}
@@ -195,7 +195,7 @@ func FuzzDecoder(f *testing.F) {
 	})
 }
 
-// bounded fails the test on a write outside 1 MiB.
+// boundsCheckingTarget is a Target that fails the test on a write outside the first 1 MiB.
 type bounded struct {
 	t      *testing.T
 	writes int

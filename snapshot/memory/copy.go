@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-// Copy follows a guest's RAM for one destination. Its hashes describe the destination as it will be
-// once it has received the buffer. One goroutine owns it.
+// Copier incrementally copies a guest's RAM for one destination. Its hashes describe the
+// destination as it will be after receiving the buffer. It is not safe for concurrent use.
 //
-// Refresh and Fill alternate while the guest runs. Pages may be torn then, but these are dirty
-// again. After RefreshStopped and a complete Fill, with the guest stopped for both, destination and
-// buffer together are the RAM of that instant.
+// While the guest runs, callers alternate Refresh and Fill. Pages copied then may be torn, but such
+// pages are dirty again. After RefreshStopped and a complete Fill, with the guest paused for both,
+// the destination plus the buffer equal the guest's RAM at that point in time.
 type Copy struct {
 	image   *Image
 	log     *DirtyLog
@@ -24,25 +24,27 @@ type Copy struct {
 	pending *Delta // pages that may differ from their hashes
 	all     bool   // every page is pending
 
-	// units, if not nil, are the units of 64 KiB that the destination has. It takes whole ones only.
+	// units, if not nil, holds the pages of the 64 KiB units that were copied so far. The
+	// destination then accepts only complete units.
 	units *Delta
 
-	audited uint64 // block with which the audit continues
+	audited uint64 // block at which the next Audit starts
 }
 
-// Stats say what a Fill did.
+// Stats describes the work done by Fill.
 type Stats struct {
 	Read     uint64 // pages that were read and hashed
 	Pages    uint64 // pages that had changed
 	Duration time.Duration
 }
 
-// Plus adds up two.
+// Plus returns the sum of s and t.
 func (s Stats) Plus(t Stats) Stats {
 	return Stats{s.Read + t.Read, s.Pages + t.Pages, s.Duration + t.Duration}
 }
 
-// NewCopy returns a copy for a destination that is all zeros. The image stays the caller's.
+// NewCopier returns a Copier for a destination that is all zeros. The caller keeps ownership of
+// image.
 func NewCopy(image *Image, log *DirtyLog) (*Copy, error) {
 	return newCopy(image, log, make(hashes, image.blocks()), nil)
 }
@@ -58,25 +60,27 @@ func newCopy(image *Image, log *DirtyLog, known hashes, from *cursor) (*Copy, er
 	return &Copy{image: image, log: log, cursor: log.subscribe(from), hashes: known, buffer: buffer, pending: NewDelta(image.Pages())}, nil
 }
 
-// Image is the source.
+// Image returns the source image.
 func (c *Copy) Image() *Image { return c.image }
 
-// Buffer has the changed pages. Whoever delivers them resets it.
+// Buffer returns the buffer of changed pages. The caller resets it after delivering them.
 func (c *Copy) Buffer() *Buffer { return c.buffer }
 
-// Tracked says whether the dirty pages are known without reading all of the memory.
+// IsTracked reports whether dirty pages are found by a tracker rather than by hashing all memory.
 func (c *Copy) Tracked() bool { return c.log.Tracking().Name != Hashing }
 
-// Refresh learns which pages the running guest has written, and returns how many are pending.
+// Refresh fetches the pages that the running guest has written, and returns the number of pending
+// pages.
 func (c *Copy) Refresh() uint64 {
 	c.all = c.log.fetch(c.cursor, false, c.pending) || c.all
 	return c.Pending()
 }
 
-// RefreshStopped is Refresh for a guest that is stopped.
+// RefreshStopped is like Refresh for a paused guest. It does not reset the tracker, which keeps the
+// pause short.
 func (c *Copy) RefreshStopped() { c.all = c.log.fetch(c.cursor, true, c.pending) || c.all }
 
-// Pending is how many pages Fill has to read at most.
+// Pending returns the maximum number of pages that Fill has to read.
 func (c *Copy) Pending() uint64 {
 	if c.all {
 		return c.image.Pages()
@@ -84,7 +88,8 @@ func (c *Copy) Pending() uint64 {
 	return c.pending.Pages()
 }
 
-// Forget says that the destination may have anything in these pages, so they are copied again.
+// Invalidate marks the destination's content of the given pages as unknown, so that they are copied
+// again.
 func (c *Copy) Forget(pages *Delta) {
 	for block, word := range pages.blocks() {
 		c.forget(block, word)
@@ -98,15 +103,15 @@ func (c *Copy) forget(block, pages uint64) {
 	c.pending.put(block, pages)
 }
 
-// Restart begins anew with a destination that is all zeros.
+// Restart resets the Copier for a destination that is all zeros.
 func (c *Copy) Restart() {
 	clear(c.hashes)
 	c.buffer.Reset()
 	c.all = true
 }
 
-// Adopt takes over what a destination says that it has, after Restart. It returns whether the list
-// was the last.
+// AdoptHashes imports the hashes of the pages that the destination already has. Call it after
+// Restart. It reports whether list reaches the end of the image.
 func (c *Copy) Adopt(list HashList) (last bool, err error) {
 	return list.Next == c.image.blocks(), list.each(c.image.blocks(), func(block uint64, sums *[blockPages]uint64) {
 		if sums != nil {
@@ -115,8 +120,9 @@ func (c *Copy) Adopt(list HashList) (last bool, err error) {
 	})
 }
 
-// Verify compares what a destination says that it has with what it should have. Pages that differ are
-// copied again. The destination must have received everything but the buffer.
+// Verify compares the destination's hashes in list with the expected hashes, and schedules
+// differing pages to be copied again. The destination must have received everything except the
+// current buffer. last reports whether list reaches the end of the image.
 func (c *Copy) Verify(list HashList) (compared, differed uint64, last bool, err error) {
 	err = list.each(c.image.blocks(), func(block uint64, theirs *[blockPages]uint64) {
 		if theirs == nil && c.hashes[block] == nil {
@@ -136,12 +142,12 @@ func (c *Copy) Verify(list HashList) (compared, differed uint64, last bool, err 
 	return compared, differed, list.Next == c.image.blocks(), err
 }
 
-// pagesPerThread is the least work for which another thread is started.
+// pagesPerThread is the minimum number of pending pages that justifies another thread.
 const pagesPerThread = 1024
 
-// Fill reads pending pages with up to so many threads, and puts those that have changed into the
-// buffer. It stops early once the buffer has limit bytes; Pending tells. After an error the
-// pages that were not copied are still pending.
+// Fill reads the pending pages with up to the given number of threads, and puts the changed pages
+// into the buffer. It stops early once the buffer holds limit bytes; Pending is then not zero.
+// After an error the pages that were not copied are still pending.
 func (c *Copy) Fill(ctx context.Context, limit int64, threads int) (Stats, error) {
 	started := time.Now()
 	if err := c.expand(); err != nil {
@@ -158,7 +164,7 @@ func (c *Copy) Fill(ctx context.Context, limit int64, threads int) (Stats, error
 	return f.stats, f.err
 }
 
-// expand lists the pages if all are pending. A hole that has never been read needs no reading.
+// expandAll converts the all flag into explicit pending pages. It skips holes that were never read.
 func (c *Copy) expand() (err error) {
 	for block := uint64(0); c.all; block++ {
 		if block, err = c.hashes.nextUsed(c.image, block); err != nil {
@@ -171,7 +177,8 @@ func (c *Copy) expand() (err error) {
 	return nil
 }
 
-// filling is one Fill. A block belongs to the thread that has taken it out of pending.
+// fillJob is the shared state of one Fill call. A block belongs to the thread that removed it from
+// pending.
 type filling struct {
 	*Copy
 	limit int64
@@ -199,7 +206,8 @@ func (f *filling) work(ctx context.Context) {
 	}
 }
 
-// take returns the next pending pages, none at the end, and the block's units that the destination has.
+// take removes the next block from pending and returns its pending pages, or no pages if the job is
+// done. present has the block's pages in units that the destination already has.
 func (f *filling) take(ctx context.Context) (block, pages, has uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -246,11 +254,11 @@ func (f *filling) copyBlock(r *reader, block, pages, has uint64) error {
 	return nil
 }
 
-// Close frees the buffer, and stops the tracker if no other copy needs it.
+// Close frees the buffer, and stops the tracker if no other Copier needs it.
 func (c *Copy) Close() error {
 	c.log.remove(c.cursor)
 	return c.retire()
 }
 
-// retire is Close, but the cursor keeps collecting dirty pages.
+// closeKeepingCursor is like Close, but the cursor keeps collecting dirty pages.
 func (c *Copy) retire() error { return errors.Join(c.log.release(), c.buffer.close()) }

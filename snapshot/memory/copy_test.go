@@ -15,7 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// exactTracker compares the memory with its own copy. It overlooks the pages in blind.
+// exactTracker is a fake Tracker that compares the memory with its own copy. It misses the pages in
+// blind.
 type exactTracker struct {
 	g      *guest
 	clean  []byte
@@ -42,7 +43,8 @@ func (e *exactTracker) Collect(add func(first, count uint64)) error {
 	return e.Peek(0, math.MaxUint64, add)
 }
 
-// tracked is a guest with a log, whose fallbacks are noted.
+// newTrackedGuest returns a guest, its tracker, its dirty log, and a list that collects the log's
+// fallback reasons.
 func tracked(t *testing.T, size int) (*guest, *exactTracker, *DirtyLog, *[]error) {
 	g, reasons := newGuest(t, size), &[]error{}
 	e := &exactTracker{g: g, blind: map[uint64]bool{}}
@@ -54,7 +56,7 @@ func tracked(t *testing.T, size int) (*guest, *exactTracker, *DirtyLog, *[]error
 	return g, e, log, reasons
 }
 
-// deliver moves the buffer to a destination.
+// deliver copies the buffered pages into to and resets the buffer.
 func deliver(c *Copy, to []byte) {
 	for run := range c.buffer.pages.Runs() {
 		for page := run.First; page < run.First+run.Count; page++ {
@@ -75,7 +77,8 @@ func TestCopyReadsOnlyDirtyPages(t *testing.T) {
 	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 2 {
 		t.Errorf("after two writes: %+v", stats)
 	}
-	// A pause protects nothing, so the same pages are read again, and are not sent again.
+	// RefreshStopped does not reset the tracker, so the same pages are read again but not sent
+	// again.
 	c.buffer.Reset()
 	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 0 || c.buffer.pages.Pages() != 0 {
 		t.Errorf("after no write: %+v", stats)
@@ -184,8 +187,8 @@ func TestFailingTrackerFallsBack(t *testing.T) {
 	}
 }
 
-// Snapshots and a replica share one tracker. Each snapshot, with the one that it builds on, is the
-// memory of its pause, whether or not the tracker ran in between.
+// TestSpoolsAtRandom runs snapshots and a replica on one tracker. Each snapshot, applied to its
+// base, must equal the memory at its pause, whether or not the tracker ran in between.
 func TestSpoolsAtRandom(t *testing.T) {
 	const size = 3<<20 + 5*PageSize
 	for seed := range uint64(6) {
@@ -220,7 +223,7 @@ func TestSpoolsAtRandom(t *testing.T) {
 				if read += stats.Read; err != nil {
 					t.Fatal(err)
 				}
-				// The test's tracker cannot see a write that restores what it has last seen.
+				// The fake tracker cannot see a write that restores the content it last saw.
 				spool.Refresh()
 			}
 			work()
@@ -249,7 +252,7 @@ func TestSpoolsAtRandom(t *testing.T) {
 	}
 }
 
-// restore reads a content as a repository does: whole units, and only where there is data.
+// restore reads content the way a repository does: in complete units, and only where there is data.
 func restore(t *testing.T, content *Content, earlier []byte) []byte {
 	t.Helper()
 	runs, part := content.Runs()

@@ -7,10 +7,10 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Target is where the pages of a chunk go.
+// Target receives the pages of a decoded chunk.
 type Target interface {
 	WriteAt(p []byte, off int64) (int, error)
-	Zero(off, length int64) error // the bytes read as zeros from then on
+	Zero(off, length int64) error // makes the range read as zeros
 }
 
 // Decoder checks and applies chunks for one size of guest RAM. It is not safe
@@ -22,13 +22,13 @@ type Decoder struct {
 	buf          []byte
 }
 
-// Extent is a run of pages of a chunk; zero pages take no memory.
+// Extent is a run of pages in a chunk. If Zero is set, the pages are all zeros and need no memory.
 type Extent struct {
 	Run
 	Zero bool
 }
 
-// NewDecoder returns a decoder for images of that many pages.
+// NewDecoder returns a decoder for images with the given number of pages.
 func NewDecoder(pages uint64) (*Decoder, error) {
 	decompressor, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
 		zstd.WithDecoderMaxMemory(blockSize), zstd.WithDecodeAllCapLimit(true))
@@ -38,21 +38,21 @@ func NewDecoder(pages uint64) (*Decoder, error) {
 	return &Decoder{pages: pages, decompressor: decompressor, buf: make([]byte, 0, blockSize)}, nil
 }
 
-// Close ends the decompressor.
+// Close releases the decompressor.
 func (d *Decoder) Close() { d.decompressor.Close() }
 
-// Check does all that Apply does except writing: a chunk that passes can fail
-// to apply only because of the target. It calls visit, which may be nil, for
-// each run.
+// Check validates a chunk without writing it. A chunk that passes can fail in Apply only because of
+// the target. If visit is not nil, Check calls it for each run.
 func (d *Decoder) Check(chunk Chunk, visit func(Extent) error) error {
 	return d.Take(chunk, visit, nil)
 }
 
-// Apply writes a chunk's pages to target. Nothing is written unless the whole
-// chunk is good; applying it twice does no harm.
+// Apply writes a chunk's pages to target. It writes nothing unless the entire chunk is valid, and
+// it is idempotent.
 func (d *Decoder) Apply(chunk Chunk, target Target) error { return d.Take(chunk, nil, target) }
 
-// Take is Check, and then Apply unless target is nil, for the price of one of them.
+// CheckAndApply combines Check and Apply, and decodes the chunk only once. A nil target skips
+// Apply.
 func (d *Decoder) Take(chunk Chunk, visit func(Extent) error, target Target) error {
 	payload, err := d.decode(chunk)
 	if err != nil {
@@ -85,7 +85,7 @@ func (d *Decoder) Take(chunk Chunk, visit func(Extent) error, target Target) err
 	return nil
 }
 
-// decode fills d.parts and returns the pages.
+// decode fills d.parts and returns the uncompressed pages.
 func (d *Decoder) decode(chunk Chunk) ([]byte, error) {
 	parts, payload, raw, err := parse(chunk, d.pages, d.parts[:0])
 	d.parts = parts
@@ -106,7 +106,7 @@ func (d *Decoder) decompress(flags byte, payload []byte) ([]byte, error) {
 	if flags == flagZstd {
 		return d.decompressor.DecodeAll(payload, d.buf[:0])
 	}
-	if size, err := s2.DecodedLen(payload); err != nil || size > blockSize { // Decode would allocate it
+	if size, err := s2.DecodedLen(payload); err != nil || size > blockSize { // Decode would allocate any announced size
 		return nil, s2.ErrCorrupt
 	}
 	return s2.Decode(d.buf[:0], payload)

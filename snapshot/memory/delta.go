@@ -6,35 +6,35 @@ import (
 	"math/bits"
 )
 
-// Delta is a set of pages. It is a bitmap with a summary, so that its operations cost what it
-// holds and not what the guest has. It is not safe for concurrent use.
+// PageSet is a set of page numbers. It is a two-level bitmap, so the cost of its operations depends
+// on its content rather than on the guest's RAM size. It is not safe for concurrent use.
 type Delta struct {
 	pages   uint64
 	count   uint64
-	words   []uint64 // one for each block
-	summary []uint64 // a bit for each word that is not zero
+	words   []uint64 // one word per block
+	summary []uint64 // one bit per non-zero word
 }
 
-// NewDelta returns an empty set for an image of that many pages.
+// NewPageSet returns an empty set for an image with the given number of pages.
 func NewDelta(pages uint64) *Delta {
 	blocks := (pages + blockPages - 1) / blockPages
 	return &Delta{pages: pages, words: make([]uint64, blocks), summary: make([]uint64, (blocks+63)/64)}
 }
 
-// Run is a row of neighbouring pages.
+// Run is a range of consecutive pages.
 type Run struct {
 	First, Count uint64
 }
 
-// Pages is the number of pages in the set.
+// Len returns the number of pages in the set.
 func (d *Delta) Pages() uint64 { return d.count }
 
-// Has tells whether a page is in the set.
+// Has reports whether page is in the set.
 func (d *Delta) Has(page uint64) bool {
 	return page < d.pages && d.words[page/blockPages]&(1<<(page%blockPages)) != 0
 }
 
-// mask has a bit for each page of a block; the last block may be short.
+// mask returns a word with one bit set for each page of a block. The last block may be short.
 func (d *Delta) mask(block uint64) uint64 { return lowBits(d.pages - block*blockPages) }
 
 func lowBits(n uint64) uint64 { return 1<<min(n, 64) - 1 }
@@ -71,7 +71,7 @@ func (d *Delta) next(from uint64) (block uint64, found bool) {
 	return 0, false
 }
 
-// blocks yields the blocks that have pages, and these, in rising order.
+// blocks yields each non-empty block and its page bits, in ascending order.
 func (d *Delta) blocks() iter.Seq2[uint64, uint64] {
 	return func(yield func(uint64, uint64) bool) {
 		for block, found := d.next(0); found && yield(block, d.words[block]); {
@@ -87,7 +87,7 @@ func (d *Delta) Reset() {
 	}
 }
 
-// Add puts the pages of a run into the set.
+// Add adds the pages of run. It fails with ErrOutOfRange if the run exceeds the image.
 func (d *Delta) Add(run Run) error {
 	if run.Count > d.pages || run.First > d.pages-run.Count {
 		return fmt.Errorf("pages %d+%d of %d: %w", run.First, run.Count, d.pages, ErrBounds)
@@ -105,7 +105,7 @@ func (d *Delta) Merge(other *Delta) {
 	}
 }
 
-// Runs gives the pages in rising order as the longest possible runs.
+// Runs yields the pages as maximal runs, in ascending order.
 func (d *Delta) Runs() iter.Seq[Run] {
 	return func(yield func(Run) bool) {
 		var run Run
@@ -126,7 +126,7 @@ func (d *Delta) Runs() iter.Seq[Run] {
 	}
 }
 
-// runsOf yields the first bit and the length of each row of set bits.
+// runsOf yields the position and length of each run of set bits.
 func runsOf(word uint64) iter.Seq2[uint64, uint64] {
 	return func(yield func(uint64, uint64) bool) {
 		for word != 0 {
@@ -140,7 +140,7 @@ func runsOf(word uint64) iter.Seq2[uint64, uint64] {
 	}
 }
 
-// bitsOf yields the numbers of the set bits.
+// bitsOf yields the positions of the set bits.
 func bitsOf(word uint64) iter.Seq[uint64] {
 	return func(yield func(uint64) bool) {
 		for ; word != 0 && yield(uint64(bits.TrailingZeros64(word))); word &= word - 1 {
@@ -148,10 +148,10 @@ func bitsOf(word uint64) iter.Seq[uint64] {
 	}
 }
 
-// A repository stores memory in units of 64 KiB.
+// unitPages is the number of pages in a 64 KiB unit, in which a repository stores memory.
 const unitPages = 16
 
-// widen adds the other pages of every unit that has one.
+// widenToUnits extends a block's page bits to complete units.
 func widen(pages uint64) uint64 {
 	for unit := lowBits(unitPages); unit != 0; unit <<= unitPages {
 		if pages&unit != 0 {

@@ -7,30 +7,33 @@ import (
 	"sync/atomic"
 )
 
-// Tracker reports the pages that a guest has written; uffd.Tracker is one.
+// Tracker reports the pages that a guest has written. uffd.Tracker implements it.
 type Tracker interface {
-	// Collect reports the pages that may have been written since the last Collect, and starts anew.
+	// Collect reports the pages that may have been written since the last Collect, and resets the
+	// tracker.
 	Collect(add func(first, count uint64)) error
-	// Peek reports what Collect would, at least for the pages from first to before end.
+	// Peek is like Collect but does not reset the tracker. It covers at least the pages in [first,
+	// end).
 	Peek(first, end uint64, add func(first, count uint64)) error
 	Name() string
 	Close() error
 }
 
-// Hashing is the name of the fallback in which every page counts as dirty.
+// Hashing is the Tracking.Name of the fallback mode, in which every page counts as dirty and is
+// hashed.
 const Hashing = "hashing"
 
-// ErrMissed says that the audit has found a changed page that the tracker calls clean.
+// ErrMissedWrite is returned when an audit finds a changed page that the tracker reports as clean.
 var ErrMissed = errors.New("the audit found a changed page that dirty page tracking had missed")
 
-// Tracking says how a guest's dirty pages are found.
+// Tracking describes how a guest's dirty pages are found.
 type Tracking struct {
-	Name   string // the tracker's, or Hashing; empty: nothing copies the guest
-	Reason error  // for Hashing
+	Name   string // the tracker's name or Hashing; empty if no Copier exists
+	Reason error  // why Hashing is used
 }
 
-// DirtyLog shares one Tracker among all who copy a guest, for the life of its QEMU. The tracker
-// runs only while there is a Copy. A DirtyLog is safe for concurrent use.
+// DirtyLog shares one Tracker among all Copiers of a guest, for the lifetime of its QEMU. The
+// tracker runs only while a Copier exists. A DirtyLog is safe for concurrent use.
 type DirtyLog struct {
 	pages    uint64
 	open     func() (Tracker, error)
@@ -38,33 +41,33 @@ type DirtyLog struct {
 	tracking atomic.Pointer[Tracking]
 
 	mu      sync.Mutex
-	tracker Tracker // nil: every page is dirty
-	failed  error   // why no tracker is trusted again
-	retries int     // of open, which fails until QEMU has cleaned up after a post-copy migration
+	tracker Tracker // if nil, every page is dirty
+	failed  error   // why tracking is permanently disabled
+	retries int     // open fails until QEMU has cleaned up after a post-copy migration
 	copies  int
 	cursors map[*cursor]struct{}
 }
 
-// cursor is what has become dirty since one reader last asked. The log's lock guards it.
+// cursor accumulates the pages dirtied since one reader's last fetch. DirtyLog.mu guards it.
 type cursor struct {
 	dirty *Delta
 	all   bool
 }
 
-// NewDirtyLog returns the log of an image of that many pages. fellBack hears once that a running
-// tracker has failed; it must not call the log.
+// NewDirtyLog returns a log for an image with the given number of pages. onFallback is called once
+// if a running tracker fails, and must not call the log's methods.
 func NewDirtyLog(pages uint64, open func() (Tracker, error), fellBack func(reason error)) *DirtyLog {
 	l := &DirtyLog{pages: pages, open: open, fellBack: fellBack, cursors: map[*cursor]struct{}{}}
 	l.tracking.Store(&Tracking{})
 	return l
 }
 
-// Untracked returns a log in which every page is always dirty.
+// NewUntrackedLog returns a log in which every page is always dirty.
 func Untracked(pages uint64) *DirtyLog {
 	return NewDirtyLog(pages, func() (Tracker, error) { return nil, errors.New("there is no tracker") }, nil)
 }
 
-// Marked returns a log for an image whose only writer calls Mark.
+// NewManualLog returns a log for an image whose only writer reports its writes with Mark.
 func Marked(pages uint64) *DirtyLog {
 	l := NewDirtyLog(pages, nil, nil)
 	l.tracker, l.copies = marksOnly{}, 1
@@ -78,13 +81,13 @@ func (marksOnly) Peek(_, _ uint64, _ func(first, count uint64)) error { return n
 func (marksOnly) Name() string                                        { return "marks" }
 func (marksOnly) Close() error                                        { return nil }
 
-// Pages is the size of the image.
+// Pages returns the number of pages in the image.
 func (l *DirtyLog) Pages() uint64 { return l.pages }
 
-// Tracking never waits.
+// Tracking returns the current tracking mode. It never blocks.
 func (l *DirtyLog) Tracking() Tracking { return *l.tracking.Load() }
 
-// Mark adds pages that were written behind the tracker's back.
+// Mark marks pages as dirty whose writes the tracker cannot see.
 func (l *DirtyLog) Mark(runs ...Run) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -93,7 +96,7 @@ func (l *DirtyLog) Mark(runs ...Run) {
 	}
 }
 
-// MarkAll makes every page dirty.
+// MarkAll marks every page as dirty.
 func (l *DirtyLog) MarkAll() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -114,8 +117,8 @@ func (l *DirtyLog) add(first, count uint64) {
 	}
 }
 
-// subscribe starts the tracker if necessary and returns a cursor. It begins with what is dirty for
-// from, if that is one of this log's, and else with all pages.
+// subscribe starts the tracker if necessary and returns a new cursor. The cursor inherits the dirty
+// pages of from if from belongs to this log. Otherwise all its pages are dirty.
 func (l *DirtyLog) subscribe(from *cursor) *cursor {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -145,7 +148,7 @@ func (l *DirtyLog) start() {
 	l.tracking.Store(&Tracking{Hashing, err})
 }
 
-// release ends a Copy's use of the tracker. Its cursor stays until it is removed.
+// release ends a Copier's use of the tracker. The Copier's cursor stays until remove is called.
 func (l *DirtyLog) release() (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -165,13 +168,13 @@ func (l *DirtyLog) remove(c *cursor) {
 	delete(l.cursors, c)
 }
 
-// fetch moves the pages that are dirty for a cursor into pending, or says that all are. For a
-// stopped guest it leaves the protection alone, which keeps the pause short.
+// fetch moves a cursor's dirty pages into pending, and reports whether all pages are dirty. For a
+// paused guest it does not write-protect the pages again, which keeps the pause short.
 func (l *DirtyLog) fetch(c *cursor, stopped bool, pending *Delta) (all bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.tracker == nil && l.failed == nil && !stopped {
-		if l.retries++; l.retries&(l.retries-1) == 0 { // ever more rarely
+		if l.retries++; l.retries&(l.retries-1) == 0 { // exponential backoff
 			l.start()
 		}
 	}
@@ -186,7 +189,7 @@ func (l *DirtyLog) fetch(c *cursor, stopped bool, pending *Delta) (all bool) {
 	return all
 }
 
-// dirtyIn returns the pages of one block that are dirty for a cursor, and changes nothing.
+// dirtyIn returns the pages of one block that are dirty for a cursor, without consuming them.
 func (l *DirtyLog) dirtyIn(c *cursor, block uint64) (pages uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -204,7 +207,7 @@ func (l *DirtyLog) dirtyIn(c *cursor, block uint64) (pages uint64) {
 	return pages | c.dirty.words[block]
 }
 
-// distrust falls back to hashing.
+// disableTracker falls back to hashing, unless there is no tracker.
 func (l *DirtyLog) distrust(reason error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -213,7 +216,8 @@ func (l *DirtyLog) distrust(reason error) {
 	}
 }
 
-// check falls back to hashing for the rest of QEMU's life if the tracker has failed.
+// fallBackOnError switches to hashing for the rest of QEMU's lifetime if err is not nil. The caller
+// must hold l.mu.
 func (l *DirtyLog) check(err error) {
 	if err == nil {
 		return

@@ -1,20 +1,20 @@
-// Package memory copies the RAM of a running guest from outside QEMU, at a cost that follows the
-// dirty pages.
+// Package memory copies the RAM of a running guest from outside QEMU, at a cost proportional to the
+// number of dirty pages.
 //
-// Guest RAM is a shared file on tmpfs, an Image. A DirtyLog asks the guest's one Tracker which
-// pages were written, and tells every Copy. A Copy stands for one destination, a replica or a
-// snapshot: it keeps a hash of each page that the destination has, reads the dirty pages, and puts
-// those whose hash has changed into a Buffer. An Encoder turns the buffer into chunks for the
-// peer; a Spool writes it to a temporary file for a snapshot. Without a Tracker every page counts
-// as dirty.
+// Guest RAM is a shared file on tmpfs, opened as an [Image]. A [DirtyLog] collects the written
+// pages from the guest's single [Tracker] and distributes them to every [Copier]. A Copier serves
+// one destination, a replica or a snapshot. It keeps a hash of each page that the destination has,
+// reads the dirty pages, and puts those whose hash has changed into a [Buffer]. An [Encoder] turns
+// the buffer into chunks for the peer; a [Spool] writes it to a temporary file for a snapshot.
+// Without a Tracker every page counts as dirty.
 //
-// The package knows pages and bytes. It must not know QEMU, checkpoints' numbers, disks, or how
-// chunks travel.
+// The package deals only with pages and bytes. It must not depend on QEMU, checkpoint numbers,
+// disks or the transport of chunks.
 //
 // Invariants:
-//   - A page whose content differs from its hash is pending in the Copy, or dirty in the Tracker.
-//     The audit checks this, and its first miss ends the use of the Tracker.
-//   - A hash is always that of the bytes that were copied, never of the live page.
-//   - Guest RAM is only read, and with pread, so reading never turns a hole into memory.
-//   - A chunk that decodes is whole (checksum) and stays inside the image.
+//   - A page whose content differs from its hash is pending in the Copier or dirty in the Tracker.
+//     [Copier.Audit] checks this, and the first violation disables the Tracker.
+//   - A hash is always computed from the copied bytes, never from the live page.
+//   - Guest RAM is only read, and only with pread, so reading a hole never allocates memory.
+//   - A chunk that decodes has a valid checksum and stays inside the image.
 package memory

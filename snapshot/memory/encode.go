@@ -11,35 +11,36 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// EncodeOptions say how a delta is sent.
+// EncodeOptions control the compression of chunks.
 type EncodeOptions struct {
-	Compress bool // zstd level 1 for chunks where it saves an eighth or more
-	// Choose, if not nil, says before each chunk whether to compress it.
+	Compress bool // use zstd level 1 where it saves at least an eighth
+	// ShouldCompress, if not nil, overrides Compress and is called before each chunk.
 	Choose func() bool
-	// Quick, if not nil, says whether to do that with S2, which saves less in far less time.
+	// UseS2, if not nil, reports whether to compress the next chunk with S2, which saves less than
+	// zstd but is much faster.
 	Quick func() bool
 }
 
-// Summary describes an encoded delta; it is what a trailer carries.
+// Summary describes an encoded sequence of chunks. It is sent in the trailer that follows them.
 type Summary struct {
 	Chunks   uint64
 	Pages    uint64 // pages with data
 	Zeros    uint64 // pages sent as zero
 	Bytes    uint64 // encoded size
-	Checksum uint64 // Digest over the chunks
+	Checksum uint64 // Digest of the chunks
 }
 
-// Encoder turns deltas into chunks. It keeps its buffers from one delta to the
-// next and is not safe for concurrent use.
+// Encoder encodes buffered pages as chunks. It reuses its buffers between calls and is not safe for
+// concurrent use.
 type Encoder struct {
 	compressor *zstd.Encoder
 	out        []byte // header and runs, then the stored payload
 	pages      []byte
 	parts      []part
-	skip       int // chunks not to try compressing
+	skip       int // number of upcoming chunks to leave uncompressed
 }
 
-// NewEncoder allocates what encoding needs, under 2 MiB.
+// NewEncoder returns an encoder. It allocates less than 2 MiB.
 func NewEncoder() (*Encoder, error) {
 	compressor, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest),
 		zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(blockSize), zstd.WithEncoderCRC(false), zstd.WithLowerEncoderMem(true))
@@ -50,11 +51,11 @@ func NewEncoder() (*Encoder, error) {
 		pages: make([]byte, 0, blockSize), parts: make([]part, 0, maxRuns)}, nil
 }
 
-// zeroPage is only ever compared with.
+// zeroPage is a page of zeros. It must never be modified.
 var zeroPage [PageSize]byte
 
-// Encode hands the buffer's pages to emit in chunks, each valid only until emit returns. It stops
-// at emit's first error.
+// Encode passes the buffer's pages to emit as chunks. Each chunk is valid only until emit returns.
+// Encode stops at the first error from emit.
 func (e *Encoder) Encode(ctx context.Context, buffer *Buffer, opts EncodeOptions, emit func(Chunk) error) (Summary, error) {
 	e.pages, e.parts, e.skip = e.pages[:0], e.parts[:0], 0
 	var sum Summary
@@ -100,7 +101,7 @@ func (e *Encoder) Encode(ctx context.Context, buffer *Buffer, opts EncodeOptions
 	return sum, nil
 }
 
-// extends tells whether a page goes on with the last run.
+// extends reports whether a page continues the last run.
 func (e *Encoder) extends(index uint64, zero bool) bool {
 	if len(e.parts) == 0 {
 		return false
@@ -109,7 +110,7 @@ func (e *Encoder) extends(index uint64, zero bool) bool {
 	return last.zero == zero && last.First+last.Count == index && last.Count < zeroBit-1
 }
 
-// fits tells whether the chunk being built has room for one more page.
+// fits reports whether the current chunk has space for one more page.
 func (e *Encoder) fits(index uint64, zero bool) bool {
 	if !zero && len(e.pages)+PageSize > blockSize {
 		return false
@@ -134,7 +135,7 @@ func (e *Encoder) chunk(compress, quick bool) Chunk {
 	out := append(e.out[:0], make([]byte, start)...)
 	flags := byte(0)
 	if compress && len(e.pages) > 0 && e.worthTrying() {
-		if quick { // out has room for the worst
+		if quick { // out has capacity for the worst case
 			out, flags = out[:start+len(s2.Encode(out[start:cap(out)], e.pages))], flagS2
 		} else {
 			out, flags = e.compressor.EncodeAll(e.pages, out), flagZstd
@@ -164,8 +165,9 @@ func (e *Encoder) chunk(compress, quick bool) Chunk {
 	return Chunk(out)
 }
 
-// worthTrying spares the processor after a chunk that did not shrink: memory
-// that does not compress (caches of media, encrypted data) comes in rows.
+// shouldTryCompression returns false for a few chunks after one that did not shrink. That saves CPU
+// time, because incompressible memory such as cached media or encrypted data tends to be
+// contiguous.
 func (e *Encoder) worthTrying() bool {
 	if e.skip > 0 {
 		e.skip--

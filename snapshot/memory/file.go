@@ -8,11 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// File is a RAM file that is written: the peer's copy. It is not mapped, so
-// that a full tmpfs is an error and not a signal.
+// File is a writable RAM file, such as the replica's memory image. It is not mapped, so that a full
+// tmpfs causes an error instead of SIGBUS.
 type File struct {
 	file *os.File
-	huge bool // the file system gives it transparent huge pages
+	huge bool // backed by transparent huge pages
 }
 
 const hugePage = 2 << 20
@@ -22,7 +22,7 @@ func newFile(file *os.File) *File {
 	return &File{file, unix.Fstat(int(file.Fd()), &stat) == nil && stat.Blksize == hugePage && onTmpfs(file)}
 }
 
-// Create makes a new RAM file of size bytes, all holes. It must not exist.
+// Create creates a sparse RAM file of size bytes. The file must not exist yet.
 func Create(path string, size int64) (*File, error) {
 	if size <= 0 || size%PageSize != 0 {
 		return nil, fmt.Errorf("create RAM file of %d bytes: not a whole number of pages: %w", size, ErrSize)
@@ -37,7 +37,7 @@ func Create(path string, size int64) (*File, error) {
 	return newFile(file), nil
 }
 
-// OpenFile opens a RAM file that must have size bytes.
+// OpenFile opens a RAM file for writing. It fails unless the file has size bytes.
 func OpenFile(path string, size int64) (*File, error) {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -50,11 +50,11 @@ func OpenFile(path string, size int64) (*File, error) {
 	return newFile(file), nil
 }
 
-// ReadAt and WriteAt are the file's.
+// ReadAt implements io.ReaderAt.
 func (f *File) ReadAt(p []byte, off int64) (int, error)  { return f.file.ReadAt(p, off) }
 func (f *File) WriteAt(p []byte, off int64) (int, error) { return f.file.WriteAt(p, off) }
 
-// Has says whether there is memory behind any of the bytes from from to before end.
+// HasData reports whether any byte in [from, end) is backed by memory rather than a hole.
 func (f *File) Has(from, end int64) (bool, error) {
 	start, err := unix.Seek(int(f.file.Fd()), from, unix.SEEK_DATA)
 	if errors.Is(err, unix.ENXIO) {
@@ -66,8 +66,8 @@ func (f *File) Has(from, end int64) (bool, error) {
 	return start < end, nil
 }
 
-// Zero makes whole pages read as zeros and gives their memory back. A part of a huge page is
-// overwritten instead, because a hole would split it.
+// Zero makes a page-aligned range read as zeros and frees its memory. A partly covered huge page is
+// overwritten instead, because punching a hole would split it.
 func (f *File) Zero(off, length int64) error {
 	first, last := off, off+length
 	if f.huge {
@@ -85,7 +85,7 @@ func (f *File) Zero(off, length int64) error {
 	return errors.Join(f.overwrite(off, first), f.overwrite(last, off+length))
 }
 
-// overwrite writes zeros over the pages that are no holes.
+// overwrite writes zeros over the pages in [from, end) that are not holes.
 func (f *File) overwrite(from, end int64) error {
 	for ; from < end; from += PageSize {
 		has, err := f.Has(from, from+PageSize)
@@ -99,8 +99,8 @@ func (f *File) overwrite(from, end int64) error {
 	return nil
 }
 
-// Reserve makes sure that a later WriteAt of these bytes finds memory. What
-// they read as does not change.
+// Reserve allocates memory for a range, so that a later WriteAt cannot run out of space. It does
+// not change the content.
 func (f *File) Reserve(off, length int64) error { return allocate(f.file, 0, off, length) }
 
 // Close closes the file.

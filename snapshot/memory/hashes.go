@@ -10,17 +10,17 @@ import (
 	"github.com/zeebo/xxh3"
 )
 
-// Two values are not hashes.
+// Sentinel values that no real page hash takes.
 const (
 	zeroHash    = 0 // the page is all zeros
-	unknownHash = 1 // nobody knows what the destination has; it equals no page
+	unknownHash = 1 // the destination's content is unknown; matches no page
 )
 
-// hashKey is random, so that a guest cannot make two of its pages collide.
+// hashKey is random, so that a guest cannot craft pages whose hashes collide.
 var hashKey = rand.Uint64()
 
-// hashes has 64 bits for each page of the blocks that were ever read: 0.2 % of the RAM in use.
-// Different blocks may be used concurrently.
+// hashes holds a 64-bit hash for each page of every block that was ever read, which costs 0.2% of
+// the RAM in use. Different blocks may be used concurrently.
 type hashes []*[blockPages]uint64
 
 func (h hashes) of(block uint64) *[blockPages]uint64 {
@@ -40,11 +40,11 @@ func (h hashes) clone() hashes {
 	return other
 }
 
-// empty says whether a block is all zeros.
+// isZero reports whether a block is all zeros.
 func (h hashes) empty(block uint64) bool { return h[block] == nil || *h[block] == [blockPages]uint64{} }
 
-// nextUsed returns the first block at or after from that was read before or has data in the image,
-// or the number of blocks.
+// nextUsed returns the first block at or after from that was read before or has data in the image.
+// It returns the number of blocks if there is none.
 func (h hashes) nextUsed(image *Image, from uint64) (uint64, error) {
 	if from < uint64(len(h)) && h[from] != nil {
 		return from, nil
@@ -55,10 +55,10 @@ func (h hashes) nextUsed(image *Image, from uint64) (uint64, error) {
 	return min(from, data), err
 }
 
-// reader reads and hashes one block at a time.
+// blockReader reads and hashes one block at a time.
 type reader struct {
 	key    uint64
-	hasher *xxh3.Hasher // it keeps the expanded key, which is a fifth of the work for a page
+	hasher *xxh3.Hasher // reused, because expanding the key is a fifth of the work per page
 	zero   uint64       // the raw hash of a zero page
 	data   []byte
 	sums   [blockPages]uint64
@@ -66,7 +66,7 @@ type reader struct {
 
 var readers = sync.Pool{New: func() any { return &reader{data: make([]byte, blockSize)} }}
 
-// newReader takes one from the pool; release returns it.
+// newBlockReader takes a reader from the pool. The caller must call release.
 func newReader(key uint64) *reader {
 	r := readers.Get().(*reader)
 	if r.hasher == nil || r.key != key {
@@ -86,7 +86,7 @@ func (r *reader) raw(page []byte) uint64 {
 
 func (r *reader) page(n uint64) []byte { return r.data[n*PageSize:][:PageSize] }
 
-// read fills data and sums for some pages of a block.
+// read fills r.data and r.sums for the given pages of a block.
 func (r *reader) read(image *Image, block, pages uint64) error {
 	if err := image.read(block, pages, r.data); err != nil {
 		return err
@@ -101,7 +101,8 @@ func (r *reader) read(image *Image, block, pages uint64) error {
 	return nil
 }
 
-// differing reads some pages of a block and returns those that do not match their hashes.
+// differing reads the given pages of a block and returns those that do not match their known
+// hashes.
 func (r *reader) differing(image *Image, block, pages uint64, known *[blockPages]uint64) (differ uint64, err error) {
 	if err := r.read(image, block, pages); err != nil {
 		return 0, err
@@ -114,24 +115,26 @@ func (r *reader) differing(image *Image, block, pages uint64, known *[blockPages
 	return differ, nil
 }
 
-// HashList is the page hashes of an image from block First to before block Next, as they cross the
-// link. A block that it does not list is all zeros.
+// HashList is the wire form of the page hashes of the blocks in [First, Next). A block in that
+// range that is not listed is all zeros.
 type HashList struct {
 	First uint64 `msgpack:"first"`
 	Next  uint64 `msgpack:"next"`
-	// Blocks has, for each block in rising order, its number and 64 hashes, all little-endian.
+	// Blocks holds the number and the 64 hashes of each block, little-endian and in ascending block
+	// order.
 	Blocks []byte `msgpack:"blocks"`
 }
 
 const (
 	listEntry  = 8 + blockPages*8
-	listBlocks = 64 // 16 MiB of RAM, which take a few milliseconds
+	listBlocks = 64 // 16 MiB of RAM, hashed in a few milliseconds
 )
 
-// HashKey is the key with which another host has to list hashes for this process.
+// HashKey returns the key that another host must pass to ListHashes to produce hashes for this
+// process.
 func HashKey() uint64 { return hashKey }
 
-// ListHashes hashes the next blocks with data, from first on.
+// ListHashes hashes the next batch of blocks that have data, starting at block first.
 func (m *Image) ListHashes(key, first uint64) (HashList, error) {
 	r := newReader(key)
 	defer r.release()
@@ -154,7 +157,7 @@ func (m *Image) ListHashes(key, first uint64) (HashList, error) {
 	return list, nil
 }
 
-// each visits every block of the list's range with its hashes; nil stands for a block of zeros.
+// each calls visit for every block in the list's range. The hashes are nil for a block of zeros.
 func (l HashList) each(blocks uint64, visit func(block uint64, sums *[blockPages]uint64)) error {
 	rest := l.Blocks
 	if l.First >= l.Next || l.Next > blocks || len(rest)%listEntry != 0 {
@@ -178,7 +181,8 @@ func (l HashList) each(blocks uint64, visit func(block uint64, sums *[blockPages
 	return nil
 }
 
-// NonZero is how many bytes the pages take that are not all zeros. It reads all of the image.
+// NonZeroBytes returns the total size of the pages that are not all zeros. It reads the entire
+// image.
 func (m *Image) NonZero(ctx context.Context) (bytes int64, err error) {
 	r := newReader(hashKey)
 	defer r.release()

@@ -12,21 +12,21 @@ import (
 // PageSize is the unit of comparison, in bytes.
 const PageSize = 4096
 
-// A block (256 KiB) is the unit of work, of holes and of a chunk's payload. Its 64 pages are one
-// word of a Delta.
+// A block (256 KiB) is the unit of work and of hole detection, and the maximum payload of a chunk.
+// Its 64 pages correspond to one word of a PageSet.
 const (
 	blockPages = 64
 	blockSize  = blockPages * PageSize
 )
 
-// ErrSize says that a RAM file does not fit its guest.
+// ErrSize is returned when the size of a RAM file does not match the guest's memory.
 var ErrSize = errors.New("RAM file has the wrong size")
 
 // Image is the RAM file of a guest, opened for reading. It is safe for concurrent use.
 type Image struct {
 	file  *os.File
 	size  int64
-	holes bool // the file system tells holes reliably
+	holes bool // the file system reports holes reliably
 }
 
 // Open opens the RAM file of a guest. Its size must be size bytes, a multiple of the page size.
@@ -42,10 +42,10 @@ func Open(path string, size int64) (*Image, error) {
 	return &Image{file: file, size: size, holes: onTmpfs(file)}, nil
 }
 
-// Pages is the number of pages.
+// Pages returns the number of pages in the image.
 func (m *Image) Pages() uint64 { return uint64(m.size) / PageSize }
 
-// Size is the number of bytes.
+// Size returns the size of the image in bytes.
 func (m *Image) Size() int64 { return m.size }
 
 func (m *Image) blocks() uint64 { return (m.Pages() + blockPages - 1) / blockPages }
@@ -53,7 +53,8 @@ func (m *Image) blocks() uint64 { return (m.Pages() + blockPages - 1) / blockPag
 // Close closes the file.
 func (m *Image) Close() error { return m.file.Close() }
 
-// checkSize compares a file's size with what the guest's spec says.
+// checkSize returns ErrSize unless size is a positive multiple of PageSize and equals the file's
+// size.
 func checkSize(file *os.File, size int64) error {
 	if size <= 0 || size%PageSize != 0 {
 		return fmt.Errorf("guest RAM of %d bytes is not a whole number of pages: %w", size, ErrSize)
@@ -68,22 +69,22 @@ func checkSize(file *os.File, size int64) error {
 	return nil
 }
 
-// onTmpfs: there a hole is a page that was never written or was punched out,
-// and reads as zeros. Other file systems are not trusted with that question.
+// onTmpfs reports whether file is on tmpfs. There a hole is a page that was never written or was
+// punched out, and reads as zeros. Other file systems are not trusted to report holes.
 func onTmpfs(file *os.File) bool {
 	var fs unix.Statfs_t
 	return unix.Fstatfs(int(file.Fd()), &fs) == nil && int64(fs.Type) == unix.TMPFS_MAGIC
 }
 
-// nextData returns the first block at or after block that has memory behind it, or the number of
-// blocks if none has.
+// nextData returns the first block at or after block that is not a hole, or the number of blocks if
+// there is none.
 func (m *Image) nextData(block uint64) (uint64, error) {
 	if !m.holes {
 		return min(block, m.blocks()), nil
 	}
 	start, err := unix.Seek(int(m.file.Fd()), int64(block*blockSize), unix.SEEK_DATA)
 	if errors.Is(err, unix.ENXIO) {
-		return m.blocks(), checkSize(m.file, m.size) // a file that was cut short looks the same
+		return m.blocks(), checkSize(m.file, m.size) // a truncated file also gives ENXIO
 	}
 	if err != nil {
 		return 0, fmt.Errorf("look for holes in %s: %w", m.file.Name(), err)
@@ -91,7 +92,7 @@ func (m *Image) nextData(block uint64) (uint64, error) {
 	return min(uint64(start)/blockSize, m.blocks()), nil
 }
 
-// read copies some pages of a block to their places in a buffer of one block.
+// read copies the given pages of a block to their offsets in to, which has the size of one block.
 func (m *Image) read(block, pages uint64, to []byte) error {
 	for first, count := range runsOf(pages) {
 		_, err := m.file.ReadAt(to[first*PageSize:][:count*PageSize], int64(block*blockSize+first*PageSize))
@@ -105,7 +106,7 @@ func (m *Image) read(block, pages uint64, to []byte) error {
 	return nil
 }
 
-// Allocated is how many bytes of memory the image occupies.
+// Allocated returns how many bytes of memory the image occupies.
 func (m *Image) Allocated() (int64, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(int(m.file.Fd()), &st); err != nil {
@@ -114,7 +115,7 @@ func (m *Image) Allocated() (int64, error) {
 	return st.Blocks * 512, nil
 }
 
-// Allocated is how many bytes of memory (or disk) a file occupies.
+// Allocated returns how many bytes of memory or disk space a file occupies.
 func Allocated(path string) (int64, error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {

@@ -13,13 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// guest is a RAM file with a second, writable mapping: QEMU's.
+// guest is a RAM file with a writable mapping that stands in for QEMU's.
 type guest struct {
 	path string
 	ram  []byte
 }
 
-// newGuest makes guest RAM on tmpfs (a memfd, reachable by name).
+// newGuest creates guest RAM on tmpfs, as a memfd that can be opened by path.
 func newGuest(t testing.TB, size int) *guest {
 	t.Helper()
 	fd, err := unix.MemfdCreate("ram", 0)
@@ -31,7 +31,7 @@ func newGuest(t testing.TB, size int) *guest {
 	return mapGuest(t, file, fmt.Sprintf("/proc/self/fd/%d", fd), size)
 }
 
-// newGuestOnDisk makes guest RAM on an ordinary file system.
+// newGuestOnDisk creates guest RAM on an ordinary file system.
 func newGuestOnDisk(t testing.TB, size int) *guest {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "ram")
@@ -68,7 +68,7 @@ func (g *guest) image(t testing.TB) *Image {
 	return image
 }
 
-// copy follows the guest; without a log every page is dirty.
+// newCopier returns a Copier for the guest. If log is nil, every page is dirty.
 func (g *guest) copy(t testing.TB, log *DirtyLog) *Copy {
 	t.Helper()
 	image := g.image(t)
@@ -84,7 +84,7 @@ func (g *guest) copy(t testing.TB, log *DirtyLog) *Copy {
 	return c
 }
 
-// scribble changes n random pages in ways guests do: one byte, all, to zero.
+// scribble changes n random pages the way guests do: one byte, the entire page, or clearing it.
 func scribble(rng *rand.Rand, ram []byte, n int) {
 	for range n {
 		page := ram[rng.IntN(len(ram)/PageSize)*PageSize:][:PageSize]
@@ -105,7 +105,7 @@ func scribble(rng *rand.Rand, ram []byte, n int) {
 	}
 }
 
-// catchUp is a pause.
+// catchUp copies all dirty pages, as during a checkpoint pause.
 func catchUp(t testing.TB, c *Copy) Stats {
 	t.Helper()
 	c.RefreshStopped()

@@ -13,27 +13,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrPart says that a snapshot's memory has only the changed pages, and another one was asked for.
+// ErrNotCopied is returned for a read of a page that an incremental Content does not include.
 var ErrPart = errors.New("this part of the memory was not copied")
 
-// Baseline is the memory of a stored snapshot, by its hashes. While the guest's tracker runs on,
-// it also knows which pages have become dirty since. It does not change, and may be shared.
+// Baseline holds the page hashes of a stored snapshot's memory. While the guest's tracker keeps
+// running, it also accumulates the pages dirtied since. Its hashes are immutable, so it may be
+// shared.
 type Baseline struct {
-	ID     string // of the snapshot
+	ID     string // ID of the snapshot
 	size   int64
 	hashes hashes
 	log    *DirtyLog
 	cursor *cursor
 }
 
-// Close stops collecting dirty pages; the hashes stay valid. A nil Baseline has nothing to stop.
+// Close stops collecting dirty pages; the hashes stay valid. It does nothing on a nil Baseline.
 func (b *Baseline) Close() {
 	if b != nil {
 		b.log.remove(b.cursor)
 	}
 }
 
-// Changed returns the units of 64 KiB in which an image that nobody writes to differs from the baseline.
+// Changed returns the pages of the 64 KiB units in which image differs from the baseline. The image
+// must not be written during the call.
 func (b *Baseline) Changed(ctx context.Context, image *Image) (*Delta, error) {
 	if b.size != image.Size() {
 		return nil, fmt.Errorf("the guest has %d bytes of memory and had %d: %w", image.Size(), b.size, ErrSize)
@@ -52,7 +54,7 @@ func (b *Baseline) Changed(ctx context.Context, image *Image) (*Delta, error) {
 	return parts[0], errors.Join(errs...)
 }
 
-// compare looks at every n-th block, from the first on.
+// compare adds the differing units of every n-th block, starting at block first, to changed.
 func (b *Baseline) compare(ctx context.Context, image *Image, first, n uint64, changed *Delta) (err error) {
 	r := newReader(hashKey)
 	defer r.release()
@@ -77,21 +79,23 @@ func (b *Baseline) compare(ctx context.Context, image *Image, first, n uint64, c
 }
 
 const (
-	// spoolInRAM is the size up to which a guest's memory in use is spooled in RAM, if there is room.
+	// maxSpoolInRAM is the largest amount of used guest memory that is spooled in RAM, if the host
+	// can spare it.
 	spoolInRAM = 256 << 20
-	// spoolBatch is what is buffered before it is written, while the guest runs.
+	// spoolBatch is how many bytes are buffered between writes while the guest runs.
 	spoolBatch = 4 << 20
 )
 
-// SpoolOptions say where a snapshot's memory waits until the repository has read it.
+// SpoolOptions control where a snapshot's memory is held until the repository has read it.
 type SpoolOptions struct {
-	Dir  string // takes a file without a name; empty: the spool stays in RAM
+	Dir  string // directory for an unnamed file; if empty, the spool stays in RAM
 	Room int64  // bytes of RAM that the host can spare
-	// Baseline, if not nil, is an earlier snapshot: only what differs from it is spooled.
+	// Baseline, if not nil, is an earlier snapshot. Only the memory that differs from it is
+	// spooled.
 	Baseline *Baseline
 }
 
-// Spool is a Copy into a temporary file, for a snapshot or a backup.
+// Spool copies a guest's memory into a temporary file, for a snapshot or a backup.
 type Spool struct {
 	*Copy
 	file   *File
@@ -99,7 +103,7 @@ type Spool struct {
 	since  string
 }
 
-// NewSpool starts one. Finish or Close follows; the image stays the caller's.
+// NewSpool creates a spool. The caller must call Finish or Close, and keeps ownership of image.
 func NewSpool(image *Image, log *DirtyLog, o SpoolOptions) (s *Spool, err error) {
 	used, err := image.Allocated()
 	if err != nil {
@@ -143,10 +147,12 @@ func (s *Spool) create(dir string) (*os.File, error) {
 	return file, nil
 }
 
-// Since is the ID of the snapshot that has the rest of the memory; empty: the spool gets all of it.
+// BaseID returns the ID of the snapshot that has the rest of the memory, or "" if the spool gets
+// all of it.
 func (s *Spool) Since() string { return s.since }
 
-// Pass writes all pending pages to the file, with one thread, so that the guest keeps its processors.
+// Pass writes all pending pages to the file. It uses one thread, to leave the CPUs to the running
+// guest.
 func (s *Spool) Pass(ctx context.Context) (Stats, error) {
 	stats, err := s.Drain(ctx, spoolBatch, 1)
 	if err == nil {
@@ -155,7 +161,7 @@ func (s *Spool) Pass(ctx context.Context) (Stats, error) {
 	return stats, err
 }
 
-// Drain reads all pending pages. It writes to the file only when the buffer has limit bytes.
+// Drain reads all pending pages. It writes to the file only when the buffer reaches limit bytes.
 func (s *Spool) Drain(ctx context.Context, limit int64, threads int) (sum Stats, err error) {
 	for {
 		stats, err := s.Fill(ctx, limit, threads)
@@ -175,7 +181,8 @@ func (s *Spool) flush() error {
 	b := s.buffer
 	for run := range b.pages.Runs() {
 		for page, end := run.First, run.First+run.Count; page < end; {
-			// Neighbours in the guest are mostly neighbours in the buffer.
+			// Pages that are adjacent in the guest are usually adjacent in the buffer, so coalesce
+			// their writes.
 			at, has := b.slots[page]
 			count := uint64(1)
 			for ; page+count < end; count++ {
@@ -199,7 +206,8 @@ func (s *Spool) flush() error {
 	return nil
 }
 
-// checkSpace leaves room for the guests' disks, which share the file system.
+// checkSpace fails if a flush would leave too little free space for the guests' disks, which share
+// the file system.
 func (s *Spool) checkSpace() error {
 	var fs unix.Statfs_t
 	if !s.onDisk || unix.Fstatfs(int(s.file.file.Fd()), &fs) != nil {
@@ -213,7 +221,8 @@ func (s *Spool) checkSpace() error {
 	return nil
 }
 
-// Finish ends a spool that has caught up with a stopped guest. The caller closes both results.
+// Finish completes a spool that has caught up with a paused guest. The caller must close both
+// results.
 func (s *Spool) Finish(id string) (*Content, *Baseline, error) {
 	if err := s.flush(); err != nil {
 		return nil, nil, err
@@ -239,15 +248,15 @@ func (s *Spool) Close() error {
 	return errors.Join(c.Close(), s.file.Close())
 }
 
-// Content is a guest's memory at one instant. Several goroutines may read it.
+// Content is a guest's memory at one point in time. It is safe for concurrent reads.
 type Content struct {
 	file   *File
 	size   int64
 	hashes hashes
-	has    *Delta // the pages that were copied; nil: all
+	has    *Delta // the pages that were copied; nil means all
 }
 
-// Size is the number of bytes.
+// Size returns the size of the memory in bytes.
 func (c *Content) Size() int64 { return c.size }
 
 // ReadAt implements io.ReaderAt.
@@ -263,7 +272,8 @@ func (c *Content) ReadAt(p []byte, off int64) (int, error) {
 	return c.file.ReadAt(p, off)
 }
 
-// Runs are the pages that were copied, if these are only a part.
+// Runs returns the copied pages and true if the content is incremental, and nil and false if it is
+// complete.
 func (c *Content) Runs() (runs []Run, part bool) {
 	if c.has == nil {
 		return nil, false
@@ -271,11 +281,11 @@ func (c *Content) Runs() (runs []Run, part bool) {
 	return slices.Collect(c.has.Runs()), true
 }
 
-// longestData bounds what one call of Data costs, in blocks.
+// maxDataBlocks limits the length of a range that Data returns, and thus the cost of one call.
 const longestData = 256
 
-// Data is the first run of bytes at or after from that may be other than zero; io.EOF if
-// there is none.
+// Data returns the first byte range at or after from that may contain non-zero bytes. It returns
+// io.EOF if there is none.
 func (c *Content) Data(from int64) (start, end int64, err error) {
 	block, blocks := uint64(from)/blockSize, uint64(len(c.hashes))
 	for ; block < blocks && c.hashes.empty(block); block++ {
