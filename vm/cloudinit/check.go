@@ -14,16 +14,16 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// DHCP is the word for a card that asks for its address.
+// DHCP is the value in CloudInit.IP for a NIC that gets its address by DHCP.
 const DHCP = "dhcp"
 
-// MostText is how many bytes the user's own text, and all keys together, may have. Both nodes
-// tell each other the specs of all guests in one message.
+// MaxTextSize limits the bytes of the user data, and separately of all SSH keys together, because
+// the nodes exchange the specs of all guests in one message.
 const MostText = 16 << 10
 
 var userForm = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
 
-// Check lists what is wrong, for a guest with so many network cards.
+// Check returns the problems of the configuration for a guest with the given number of NICs.
 func (c *CloudInit) Check(cards int) (problems []string) {
 	if c == nil {
 		return nil
@@ -110,7 +110,7 @@ func (c *CloudInit) checkNetwork(cards int) (problems []string) {
 	return problems
 }
 
-// CheckKey says what is wrong with a public SSH key. It may have options before it.
+// CheckKey validates a public SSH key in authorized_keys format, which may start with options.
 func CheckKey(key string) error {
 	if !utf8.ValidString(key) || strings.ContainsFunc(key, unicode.IsControl) {
 		return fmt.Errorf("%.40q: a key is text on one line", key)
@@ -121,7 +121,7 @@ func CheckKey(key string) error {
 	return fmt.Errorf("%.40q is not a public key such as `ssh-ed25519 AAAA... anna@desk`, or is cut off", key)
 }
 
-// beginnings are those by which cloud-init knows what it was given.
+// userDataPrefixes are the prefixes by which cloud-init recognizes the type of user data.
 var beginnings = []string{"#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:", "Content-Type:", "MIME-Version:", "From "}
 
 func checkUserData(text string) error {

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// hashForm is how /etc/shadow has passwords.
+// cryptHashPattern matches a password hash as stored in /etc/shadow.
 var hashForm = regexp.MustCompile(`^\$[0-9a-z]+\$[^:\s]+$`)
 
 func isHash(password string) bool { return hashForm.MatchString(password) }
@@ -24,11 +24,11 @@ func newSalt() string {
 	return string(salt)
 }
 
-// rounds is what every Linux does for "$6$" if it is not told.
+// cryptRounds is the default number of rounds for "$6$".
 const rounds = 5000
 
-// Hash is a password as /etc/shadow has it, by SHA-512 ("$6$" of crypt(3)), which every Linux
-// knows.
+// HashPassword returns the SHA-512 crypt(3) hash ("$6$") of a password, which every Linux accepts
+// in /etc/shadow.
 func Hash(password, salt string) string {
 	key, seasoning := []byte(password), []byte(salt)
 	sum := func(parts ...[]byte) []byte {
@@ -72,7 +72,7 @@ func Hash(password, salt string) string {
 	return "$6$" + salt + "$" + encode(now)
 }
 
-// encode writes a sum in crypt's own order and digits.
+// encodeCrypt encodes a digest in crypt's byte order and base-64 alphabet.
 func encode(sum []byte) string {
 	var out strings.Builder
 	write := func(bits uint32, n int) {

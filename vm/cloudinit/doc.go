@@ -1,12 +1,13 @@
-// Package cloudinit makes the small read-only disk from which cloud-init sets a guest up when it
-// boots: who may log in, the guest's name, its addresses.
+// Package cloudinit builds the NoCloud seed disk: the small read-only disk from which cloud-init
+// configures a guest's login, hostname and addresses at boot.
 //
-// It must not know of files or of QEMU: a seed is made of the guest's spec alone, whenever a
-// machine starts. So it is wherever the spec is, on the peer, in snapshots and in backups.
+// The package knows nothing about files or QEMU. The seed is generated from the guest's spec alone
+// each time the guest starts, so it is available wherever the spec is: on the peer, in snapshots
+// and in backups.
 //
 // Invariants:
-//   - The same spec gives the same bytes, on every host.
-//   - Whatever a name, a key or an address has in it, what is written is text that every YAML
-//     reader takes for just that.
-//   - All seeds have one size, so that one can take another's place under a running guest.
+//   - The same spec produces the same bytes on every host.
+//   - Names, keys and addresses are quoted so that every YAML parser reads them back as the same
+//     string, whatever characters they contain.
+//   - All seeds have the same size, so one can replace another under a running guest.
 package cloudinit

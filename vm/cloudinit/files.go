@@ -7,16 +7,16 @@ import (
 	"unicode"
 )
 
-// Guest is whose seed it is.
+// Guest identifies the guest that a seed is built for.
 type Guest struct {
 	UUID, Name string
-	MACs       []string // of its network cards
+	MACs       []string // one per NIC
 }
 
-// file is one of a seed.
+// seedFile is a file on the seed disk.
 type file struct{ name, text string }
 
-// files are what cloud-init looks for, ordered by name.
+// files returns the files that cloud-init looks for, sorted by name.
 func (c *CloudInit) files(g Guest) []file {
 	ours, theirs := c.config(), c.UserData
 	id := g.UUID
@@ -30,13 +30,14 @@ func (c *CloudInit) files(g Guest) []file {
 	if theirs == "" {
 		return append(list, file{"user-data", ours})
 	}
-	return append(list, file{"user-data", theirs}, file{"vendor-data", ours}) // whose words stand behind the user's
+	return append(list, file{"user-data", theirs}, file{"vendor-data", ours}) // user-data overrides vendor-data
 }
 
-// config has the user, in the shell and the groups that the image gives its own first one.
+// cloudConfig returns the generated #cloud-config. It replaces the image's default user, so the
+// user gets that user's shell and groups.
 func (c *CloudInit) config() string {
-	text := "#cloud-config\nmanage_etc_hosts: localhost\n" // sudo looks for the guest's own name
-	if c.Revision > 0 {                                    // it has keys of its own by then, which people know
+	text := "#cloud-config\nmanage_etc_hosts: localhost\n" // sudo resolves the guest's own hostname
+	if c.Revision > 0 {                                    // keep the SSH host keys that clients already know
 		text += "ssh_deletekeys: false\n"
 	}
 	if c.User == "" {
@@ -58,7 +59,7 @@ func (c *CloudInit) config() string {
 	return text
 }
 
-// network is empty if the image decides.
+// networkConfig returns the network-config file, or "" to keep the image's default.
 func (c *CloudInit) network(g Guest) string {
 	if len(c.IP) == 0 {
 		return ""
@@ -88,7 +89,7 @@ func (c *CloudInit) network(g Guest) string {
 					continue
 				}
 				text += "        gateway: " + quoted(word) + "\n"
-				gateways = append(gateways[:at:at], gateways[at+1:]...) // one way out is enough
+				gateways = append(gateways[:at:at], gateways[at+1:]...) // use each gateway only once
 				break
 			}
 			if len(c.DNS) > 0 {
@@ -102,7 +103,7 @@ func (c *CloudInit) network(g Guest) string {
 	return text
 }
 
-// quoted is any text as every reader of YAML takes it for that text.
+// quoteYAML quotes text so that every YAML parser reads it back as the same string.
 func quoted(text string) string {
 	var b strings.Builder
 	b.WriteByte('"')

@@ -7,21 +7,21 @@ import (
 	"unicode/utf16"
 )
 
-// Size is that of every seed, in bytes.
+// ImageSize is the size in bytes of every seed image.
 const Size = 128 * sector
 
 const (
 	sector = 2048
-	label  = "cidata" // by which cloud-init finds it
+	label  = "cidata" // cloud-init finds the seed by this volume label
 )
 
-// Where the parts of the file system are, in sectors. All of it is there twice: in capitals as
-// ISO 9660 has names, and as Joliet has them.
+// Layout of the file system, in sectors. Every structure exists twice: once with upper-case ISO
+// 9660 names and once with Joliet names.
 const (
 	atPlain = 16 + iota
 	atJoliet
 	atEnd
-	atTables    // of paths: for each of the two, in either byte order
+	atTables    // four path tables: each tree in both byte orders
 	_           //
 	_           //
 	_           //
@@ -30,7 +30,7 @@ const (
 	atFiles
 )
 
-// Image is the seed of a guest: an ISO 9660 file system.
+// Image returns the seed disk of a guest as an ISO 9660 image.
 func (c *CloudInit) Image(g Guest) ([]byte, error) {
 	image := make([]byte, Size)
 	files := c.files(g)
@@ -48,7 +48,7 @@ func (c *CloudInit) Image(g Guest) ([]byte, error) {
 		copy(image[(atPlain+kind)*sector:], descriptor(joliet, root))
 		for order, bytes := range []binary.ByteOrder{binary.LittleEndian, binary.BigEndian} {
 			table := image[(atTables+2*kind+order)*sector:]
-			table[0] = 1 // the length of the root's name
+			table[0] = 1 // length of the root's name
 			bytes.PutUint32(table[2:], uint32(root))
 			bytes.PutUint16(table[6:], 1)
 		}
@@ -66,7 +66,7 @@ func (c *CloudInit) Image(g Guest) ([]byte, error) {
 	return image, nil
 }
 
-// descriptor says what is in the file system, and where.
+// volumeDescriptor returns the primary or the Joliet volume descriptor.
 func descriptor(joliet bool, root int) []byte {
 	d := make([]byte, sector)
 	d[0], d[6], d[881] = 1, 1, 1
@@ -88,7 +88,7 @@ func descriptor(joliet bool, root int) []byte {
 	both16(d[120:], 1)
 	both16(d[124:], 1)
 	both16(d[128:], sector)
-	both32(d[132:], 10) // bytes of a table of paths
+	both32(d[132:], 10) // path table size in bytes
 	tables := atTables
 	if joliet {
 		tables += 2
@@ -105,13 +105,13 @@ func descriptor(joliet bool, root int) []byte {
 	return d
 }
 
-// record is an entry of a directory.
+// directoryRecord returns an ISO 9660 directory entry.
 func record(name string, at, size int, dir bool) []byte {
 	r := make([]byte, 33+len(name)+(len(name)+1)%2)
 	r[0], r[32] = byte(len(r)), byte(len(name))
 	both32(r[2:], uint32(at))
 	both32(r[10:], uint32(size))
-	copy(r[18:], []byte{120, 1, 1}) // the first day of 2020, everywhere
+	copy(r[18:], []byte{120, 1, 1}) // fixed date 2020-01-01, for reproducible images
 	if dir {
 		r[25] = 2
 	}
@@ -130,7 +130,7 @@ func both16(to []byte, n uint16) {
 	binary.BigEndian.PutUint16(to[2:], n)
 }
 
-// wide is text as Joliet writes it.
+// encodeUTF16BE encodes text as Joliet requires.
 func wide(text string) string {
 	var out []byte
 	for _, unit := range utf16.Encode([]rune(text)) {

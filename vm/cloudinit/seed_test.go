@@ -19,7 +19,7 @@ const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ7xLRPOTmRjgYDEtAQ0+7hGB1cb1hN
 
 var owner = Guest{UUID: "c0ffee00-0000-4000-8000-000000000001", Name: "web", MACs: []string{"52:54:00:00:00:01", "52:54:00:00:00:02"}}
 
-// TestHash compares with what `openssl passwd -6` makes.
+// TestHashPassword compares the hashes with those from `openssl passwd -6`.
 func TestHash(t *testing.T) {
 	for _, test := range [][3]string{
 		{"Hello world!", "saltstring", "$6$saltstring$svn8UoSVapNtMuq1ukKS4tPQd8iKwSMHWjl/O817G3uBnIFNjnQJuesI68u4OTLiBFdcbYEdFCoEOfaS35inz1"},
@@ -43,7 +43,8 @@ func TestDefaults(t *testing.T) {
 	}
 }
 
-// TestAfter: cloud-init hears of a change, and only of one.
+// TestWithRevisionAfter checks that the revision and instance ID change exactly when the
+// configuration does.
 func TestAfter(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key}}
 	if same := first.Clone().After(first); same.Revision != 0 {
@@ -64,7 +65,8 @@ func TestAfter(t *testing.T) {
 	}
 }
 
-// TestForAnother: a clone keeps who may log in, and takes nobody's address or keys.
+// TestForClone checks that a clone keeps the login settings but not the original's addresses or
+// revision.
 func TestForAnother(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key}, IP: []string{"10.0.0.5/24"}, Gateway: "10.0.0.1", DNS: []string{"10.0.0.1"}, Revision: 2}
 	if got := first.ForAnother(); !reflect.DeepEqual(got, &CloudInit{User: "anna", SSHKeys: []string{key}}) || first.Revision != 2 {
@@ -75,7 +77,7 @@ func TestForAnother(t *testing.T) {
 	}
 }
 
-// read is what a file of a seed says.
+// parseSeedFile returns the decoded YAML of a seed file.
 func read(t *testing.T, c *CloudInit, name string) (value map[string]any) {
 	t.Helper()
 	for _, f := range c.files(owner) {
@@ -121,7 +123,7 @@ func TestFiles(t *testing.T) {
 	}
 }
 
-// FuzzQuoted: any text is the same text to who reads the YAML, and stays on its line.
+// FuzzQuoteYAML checks that any quoted text stays on one line and parses back to the same string.
 func FuzzQuoted(f *testing.F) {
 	for _, text := range []string{"", "yes", "010", "1:20", "a: b # c", "\x7f\u0085\u2028\ufeff\U0001F600", "\"\\\n\t\r\x00", "- x", "{}", "ключ"} {
 		f.Add(text)
@@ -175,7 +177,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// TestImage reads the files as Linux does, by each of the two trees.
+// TestImage reads the files back as Linux does, through both the ISO 9660 and the Joliet tree.
 func TestImage(t *testing.T) {
 	c := &CloudInit{User: "anna", Password: "$6$a$b", IP: []string{"10.0.0.5/24"}, UserData: "#!/bin/sh\n" + strings.Repeat("true\n", 3000)}
 	image, err := c.Image(owner)

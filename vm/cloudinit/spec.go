@@ -7,25 +7,26 @@ import (
 	"strings"
 )
 
-// CloudInit is what a guest is told when it boots, in the words of the spec file.
+// CloudInit is the cloud_init section of a guest's spec.
 type CloudInit struct {
-	// User is made, may become root, and logs in by one of SSHKeys or by Password, which is
-	// kept as a hash.
+	// User is the account to create. It may become root, and logs in with one of SSHKeys or with
+	// Password, which is stored as a hash.
 	User     string   `yaml:"user,omitempty" json:"user,omitempty" msgpack:"user,omitempty"`
 	SSHKeys  []string `yaml:"ssh_keys,omitempty" json:"ssh_keys,omitempty" msgpack:"ssh_keys,omitempty"`
 	Password string   `yaml:"password,omitempty" json:"password,omitempty" msgpack:"password,omitempty"`
-	// IP has a word for each network card, in their order: addresses with their prefix,
-	// separated by commas, or dhcp. Without any the image decides.
+	// IP has one entry per NIC, in order: comma-separated addresses with prefix lengths, or "dhcp".
+	// If IP is empty, the image's default applies.
 	IP      []string `yaml:"ip,omitempty" json:"ip,omitempty" msgpack:"ip,omitempty"`
 	Gateway string   `yaml:"gateway,omitempty" json:"gateway,omitempty" msgpack:"gateway,omitempty"`
 	DNS     []string `yaml:"dns,omitempty" json:"dns,omitempty" msgpack:"dns,omitempty"`
-	// UserData is the user's own text for cloud-init. It stands before all of the above.
+	// UserData is the user's own cloud-init user data. It takes precedence over the fields above.
 	UserData string `yaml:"user_data,omitempty" json:"user_data,omitempty" msgpack:"user_data,omitempty"`
-	// Revision rises with every change: cloud-init does again what it does once a guest.
+	// Revision increases with every change. It is part of the instance ID, so cloud-init reruns its
+	// once-per-instance steps.
 	Revision int `yaml:"revision,omitempty" json:"revision,omitempty" msgpack:"revision,omitempty"`
 }
 
-// Clone is a copy that shares nothing.
+// Clone returns a deep copy.
 func (c *CloudInit) Clone() *CloudInit {
 	if c == nil {
 		return nil
@@ -35,7 +36,7 @@ func (c *CloudInit) Clone() *CloudInit {
 	return &clone
 }
 
-// Defaults keeps no password as it was typed.
+// Normalized returns a copy with a plain-text password hashed and the SSH keys trimmed.
 func (c *CloudInit) Defaults() *CloudInit {
 	c = c.Clone()
 	if c == nil {
@@ -50,7 +51,8 @@ func (c *CloudInit) Defaults() *CloudInit {
 	return c
 }
 
-// After is what takes the place of before: cloud-init is to hear of a change.
+// WithRevisionAfter returns a copy of c that replaces before. Its revision is that of before, plus
+// one if anything changed, so that cloud-init applies the change.
 func (c *CloudInit) After(before *CloudInit) *CloudInit {
 	if c == nil || before == nil {
 		return c
@@ -62,8 +64,8 @@ func (c *CloudInit) After(before *CloudInit) *CloudInit {
 	return c
 }
 
-// ForAnother is what another guest with the same disks is told. It is a new one to cloud-init, and
-// the addresses stay with the first.
+// ForClone returns the configuration for a new guest with copies of the same disks. cloud-init sees
+// a new instance, and the addresses stay with the original guest.
 func (c *CloudInit) ForAnother() *CloudInit {
 	if c = c.Clone(); c != nil {
 		c.IP, c.Gateway, c.DNS, c.Revision = nil, "", nil, 0
@@ -71,7 +73,8 @@ func (c *CloudInit) ForAnother() *CloudInit {
 	return c
 }
 
-// WithoutCard is for a guest that loses its i-th card, and with it what only that one reaches.
+// WithoutNIC returns the configuration after NIC i is removed, without the gateways and DNS servers
+// that only that NIC could reach.
 func (c *CloudInit) WithoutCard(i int) *CloudInit {
 	if c == nil || i >= len(c.IP) {
 		return c
@@ -96,15 +99,15 @@ func (c *CloudInit) WithoutCard(i int) *CloudInit {
 	return c
 }
 
-// reaching says whether an address can have that gateway. One that is alone in its network, as hosters
-// give them out, has it outside.
+// canUseGateway returns a predicate that reports whether an address can use gateway. A
+// single-address prefix, as hosting providers assign, may have its gateway outside its network.
 func reaching(gateway netip.Addr) func(netip.Prefix) bool {
 	return func(net netip.Prefix) bool {
 		return net.Addr() != gateway && net.Addr().BitLen() == gateway.BitLen() && (net.Contains(gateway) || net.IsSingleIP() || net.Addr().Is6() && gateway.IsLinkLocalUnicast())
 	}
 }
 
-// addresses are those of card i.
+// addresses returns the addresses of NIC i.
 func (c *CloudInit) addresses(i int) []string {
 	if i >= len(c.IP) || c.IP[i] == "" {
 		return nil
@@ -112,7 +115,7 @@ func (c *CloudInit) addresses(i int) []string {
 	return strings.Split(c.IP[i], ",")
 }
 
-// Addresses are those that the guest is given, without their prefix.
+// Addresses returns the guest's static addresses, without prefix lengths.
 func (c *CloudInit) Addresses() (list []string) {
 	if c == nil {
 		return nil

@@ -91,7 +91,8 @@ func TestWindowsUnderLibvirt(t *testing.T) {
 	}
 }
 
-// TestDiskOrder wants the disks as a, b, c; a star marks the boot disk.
+// TestDiskOrder checks that the disks of each format come out in the order a, b, c. A star marks
+// the boot disk.
 func TestDiskOrder(t *testing.T) {
 	libvirt := func(disks ...string) string {
 		return "<domain><devices><disk>" + strings.Join(disks, "</disk><disk>") + "</disk></devices></domain>"
@@ -138,7 +139,8 @@ func TestVirtualBoxSnapshots(t *testing.T) {
 	}
 }
 
-// TestParseIsLinear repeats an element of each format, and compares what is allocated for n and 8 n.
+// TestParseIsLinear checks that allocations grow linearly, by parsing n and 8n copies of an element
+// in each format.
 func TestParseIsLinear(t *testing.T) {
 	for _, test := range []struct{ name, begin, each, end string }{
 		{"a.vmx", "config.version=8\n", "scsi0:%d.fileName=\"a\"\n", ""},
@@ -156,7 +158,7 @@ func TestParseIsLinear(t *testing.T) {
 			text = append(text, test.end...)
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			_, _ = Parse(test.name, text) // a refusal counts too
+			_, _ = Parse(test.name, text) // rejected input counts too
 			runtime.ReadMemStats(&after)
 			return after.TotalAlloc - before.TotalAlloc
 		}

@@ -1,59 +1,45 @@
-// Package convert reads how other hypervisors describe their guests.
+// Package convert imports guests from other hypervisors (V2V) and from physical machines (P2V), and
+// exports guests as OVA files.
 //
-// It gets text and gives a Guest. It opens no file, and knows nothing of this host.
+// # VM descriptions
 //
-// Invariants:
-//   - what a guest has there and cannot have here is in its Left, for people;
-//   - a text makes it take no more memory than some times its size, which is bounded.
+// ParseDescription turns an OVF, VMX, VirtualBox, libvirt or Proxmox VE description into a Guest.
+// The parsers open no files and know nothing about this host. Invariants:
+//   - Features that cannot be imported are listed in Guest.Omitted for the user.
+//   - Parsing uses memory linear in the size of the description, which is limited.
 //
-// # Files (files files*.go)
+// # Source files
 //
-// This part finds what a guest from elsewhere consists of: its description, its disks and
-// their checksums, in a directory, a tar or zip archive, packed or not, or as one disk.
+// A Bundle locates the description, disks and manifest of a guest in a directory, in a tar or zip
+// archive (compressed or not), or as a single disk. Disks are read in place; only compressed data
+// is unpacked, into a directory chosen by the caller. Invariants:
+//   - No filename or symlink in a description or image leads outside the directory or archive,
+//     except into a directory that the user has named.
+//   - The data read into memory is limited, whatever an archive claims.
 //
-// It reads disks where they are. Only what is packed is unpacked, into a directory that is given.
+// # Proxmox VE backups
 //
-// Invariants:
-//   - a name in a description or an image never leads to a file outside of the directory or
-//     archive, and of those that the user has named; links neither;
-//   - what is read into memory is bounded, whatever an archive says.
+// VMAReader reads a VMA stream, which holds a guest's configuration and disks. It never writes past
+// the end of a disk, and writes nothing from an extent whose header is damaged.
 //
-// # Ova (files ova*.go)
+// # Physical machines
 //
-// This part writes a guest into one file that VMware, VirtualBox and virt-v2v take in: a tar of
-// its description, checksums and disks, in the order of the standard.
+// P2VClient copies the disks of a running machine over a connection: first in full, then any number
+// of incremental passes. P2VServer runs on that machine and writes nothing there. Both ends are the
+// same vmctl build, so the protocol may change in any version. Invariants:
+//   - Frozen file systems are thawed on request, when the connection closes, and after a timeout.
+//   - The client never writes past the end of a disk, whatever it receives.
 //
-// The disks are written once, where they stay: what goes before them is filled in at the end.
+// # Tuning
 //
-// # Physical (files physical*.go)
+// TuneScript returns a script that runs inside an imported Linux guest and adapts it to its new
+// virtual hardware. The script is idempotent and keeps a copy of each file that it changes.
 //
-// This part copies the disks of a running machine over a connection: all of them first, and
-// then what has changed since, as often as is asked for.
+// # Export
 //
-// A Sender runs on that machine and writes nothing there. A Client is on this side. Both are of the
-// same vmctl, so what they say to each other may change with any version.
-//
-// Invariants:
-//   - file systems that stand still go on when the Sender is told so, when its connection ends, and
-//     after a bound;
-//   - a Client writes nothing behind the end of a disk, whatever it is sent.
-//
-// # Vma (files vma*.go)
-//
-// This part reads backups of Proxmox VE: a guest's configuration and its disks in one stream.
-//
-// Invariant: nothing is written behind the end of a disk, and nothing of a part whose header is
-// damaged.
-//
-// # Vmdk (files vmdk*.go)
-//
-// This part writes disks as VMware and VirtualBox take them in: as a stream, with compressed
-// grains and without holes (streamOptimized).
-//
-// It gets a disk to read, and writes from front to end. It must not know where either is.
-//
-// # Tune (files tune*.go)
-//
-// This part makes a Linux from elsewhere at home in a guest, by a script that runs there. The
-// script may run any number of times, and keeps a copy of each file that it changes.
+// WriteOVA writes one file that VMware, VirtualBox and virt-v2v can import: a tar of the
+// descriptor, manifest and disks, in the order that the standard requires. Each disk is written
+// once, at its final offset, and the members before the disks are filled in last. WriteVMDK writes
+// a disk sequentially as a streamOptimized VMDK, with compressed grains and no holes. It works on a
+// reader and a writer and does not know where either is stored.
 package convert

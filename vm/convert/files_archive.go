@@ -17,7 +17,7 @@ import (
 	"golang.org/x/text/encoding/charmap"
 )
 
-// isTar says whether a file begins as a tar does: with a header whose sum is right.
+// isTar reports whether a file starts with a tar header.
 func isTar(start []byte) bool {
 	if len(start) < 512 {
 		return false
@@ -26,7 +26,7 @@ func isTar(start []byte) bool {
 	return err == nil || bytes.HasPrefix(start[257:], []byte("ustar"))
 }
 
-// memberName is the key of Set.members for a name in an archive or a description.
+// memberName returns the key in Bundle.members for a name from an archive or a description.
 func memberName(name string) string { return path.Clean(strings.ReplaceAll(name, `\`, "/")) }
 
 // zipName decodes a name that Windows has written in its OEM code page.
@@ -34,11 +34,11 @@ func zipName(f *zip.File) string {
 	if utf8.ValidString(f.Name) {
 		return f.Name
 	}
-	name, _ := charmap.CodePage850.NewDecoder().String(f.Name) // every byte has a character
+	name, _ := charmap.CodePage850.NewDecoder().String(f.Name) // every byte maps to a character
 	return name
 }
 
-// add takes a member, whose name must stay inside.
+// addMember records an archive member. Its name must not lead outside the archive.
 func (s *Set) add(name string, m member) error {
 	clean := memberName(name)
 	if path.IsAbs(clean) || outside(clean) {
@@ -51,7 +51,7 @@ func (s *Set) add(name string, m member) error {
 	return nil
 }
 
-// readTar finds where in a tar its files are.
+// indexTar records the offsets of the members of an uncompressed tar.
 func (s *Set) readTar(file *os.File, name string, size int64) error {
 	for r := tar.NewReader(file); ; {
 		header, err := r.Next()
@@ -94,7 +94,7 @@ func cut(err error) error {
 	return fmt.Errorf("%w: it is damaged or cut off (%w); copy or download it again", FilesErrBad, err)
 }
 
-// readZip finds where in a zip its files are. Those that are only stored are read there.
+// indexZip records the members of a zip. Stored (uncompressed) members are later read in place.
 func (s *Set) readZip(file *os.File, name string, size int64) error {
 	if err := checkDirectory(file, size); err != nil {
 		return err
@@ -140,7 +140,7 @@ func readSmall(f *zip.File) ([]byte, error) {
 	return bounded(r, f.Name)
 }
 
-// bounded reads a text.
+// readLimitedText reads a text member of at most MaxDescriptionSize bytes.
 func bounded(r io.Reader, name string) ([]byte, error) {
 	text, err := io.ReadAll(io.LimitReader(r, MostText+1))
 	if err != nil {
@@ -152,7 +152,8 @@ func bounded(r io.Reader, name string) ([]byte, error) {
 	return text, nil
 }
 
-// checkDirectory bounds that of a zip, of which each entry takes memory.
+// checkZipDirectorySize limits the size of a zip's central directory, because every entry takes
+// memory.
 func checkDirectory(file *os.File, size int64) error {
 	const most = 4 << 20
 	tail := make([]byte, min(size, 66<<10))
@@ -165,7 +166,7 @@ func checkDirectory(file *os.File, size int64) error {
 	}
 	length := uint64(binary.LittleEndian.Uint32(tail[at+12:]))
 	if before := bytes.LastIndex(tail[:at], []byte("PK\x06\x06")); length == 1<<32-1 && before >= 0 && before+56 <= len(tail) {
-		length = binary.LittleEndian.Uint64(tail[before+40:]) // of a large one
+		length = binary.LittleEndian.Uint64(tail[before+40:]) // ZIP64
 	}
 	if length > most {
 		return fmt.Errorf("%w: the archive has too many files", FilesErrBad)
@@ -173,7 +174,7 @@ func checkDirectory(file *os.File, size int64) error {
 	return nil
 }
 
-// small says whether a member is one that is read for people or checksums.
+// isMetadataFile reports whether a member is a description or a manifest.
 func small(name string) bool {
 	kind := strings.ToLower(path.Ext(name))
 	for _, one := range kinds {
@@ -184,7 +185,8 @@ func small(name string) bool {
 	return kind == ".mf"
 }
 
-// stream goes through a packed tar. each says whether it has seen enough. tarred: it is a tar.
+// walkCompressedTar calls visit for each member of a compressed tar until visit returns done.
+// isArchive is false if the decompressed data is not a tar.
 func (s *Set) stream(ctx context.Context, each func(h *tar.Header, r io.Reader) (enough bool, err error)) (tarred bool, err error) {
 	file, err := os.Open(s.Path)
 	if err != nil {
@@ -224,8 +226,8 @@ func (s *Set) stream(ctx context.Context, each func(h *tar.Header, r io.Reader) 
 	}
 }
 
-// skim reads the texts of a packed tar. It stops at a disk behind the description, as a standard
-// one has it.
+// scanCompressedTar reads the metadata files of a compressed tar. It stops at the first disk after
+// the description, because a standard OVA has its metadata first.
 func (s *Set) skim(ctx context.Context) (tarred bool, err error) {
 	described, kept := false, 0
 	return s.stream(ctx, func(h *tar.Header, r io.Reader) (bool, error) {

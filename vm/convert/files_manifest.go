@@ -19,13 +19,14 @@ var sumLine = regexp.MustCompile(`^(SHA1|SHA256|SHA512)\s*\((.*)\)\s*=\s*([0-9a-
 
 type sum struct{ kind, want string }
 
-// sums are those of the manifest beside the description; nil: there is none.
+// readManifest returns the checksums in the manifest next to the description, or nil if there is no
+// manifest.
 func (s *Set) sums() (map[string]sum, error) {
 	if s.about == "" {
 		return nil, nil
 	}
 	name := strings.TrimSuffix(s.about, path.Ext(s.about)) + ".mf"
-	if s.dir == "" { // it may be called otherwise
+	if s.dir == "" { // in an archive, the manifest may have another name
 		for member := range s.members {
 			if path.Ext(member) == ".mf" && path.Dir(member) == path.Dir(s.about) && !ignored(member) {
 				name = member
@@ -48,8 +49,8 @@ func (s *Set) sums() (map[string]sum, error) {
 	return all, nil
 }
 
-// Check compares files with the manifest: the description, and the disks that are given. known:
-// the manifest has a sum of one of them at least.
+// VerifyManifest compares the named files, which are the description and disks, with the manifest.
+// verified reports whether the manifest lists at least one of them.
 func (s *Set) Check(ctx context.Context, names ...string) (known bool, err error) {
 	all, err := s.sums()
 	if err != nil {

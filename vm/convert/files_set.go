@@ -16,50 +16,52 @@ import (
 	"vmctl/vm/disk"
 )
 
-// What is wrong with the files of a guest. Test with errors.Is.
+// Errors about the files of a guest. Test for them with errors.Is.
 var (
-	// FilesErrBad: they cannot be used.
+	// ErrBadBundle means that the files cannot be imported.
 	FilesErrBad = errors.New("not a usable guest")
-	// ErrOutside: something leads out of them.
+	// ErrOutsideBundle means that a filename or link leads outside the guest's files.
 	ErrOutside = errors.New("it leads out of the guest's own files")
-	// ErrPacked: a disk has to be unpacked first; see Unpack.
+	// ErrCompressed means that a disk must be decompressed first; see Bundle.Unpack.
 	ErrPacked = errors.New("it is packed")
 )
 
 const (
-	mostMembers = 10_000   // of an archive, or a directory
-	mostSmall   = 16 << 20 // bytes of all that is kept in memory
+	mostMembers = 10_000   // files in an archive or directory
+	mostSmall   = 16 << 20 // total bytes of metadata files held in memory
 )
 
-// member is one file of a set: a part of a file of this host, or of an archive that is packed.
+// member is one file of a Bundle: a range of a file on this host, or an entry of a compressed
+// archive.
 type member struct {
-	path         string // empty: it is not unpacked yet
+	path         string // empty until it is unpacked
 	offset, size int64
 	link         bool
-	text         []byte // of a small one that is packed
+	text         []byte // contents of a compressed metadata file
 	squeezed     bool   // by the archive; see Unpack
 }
 
-// Set is the files of one guest.
+// Bundle is the set of files of one guest to import: a directory, an archive or a single disk.
 type Set struct {
-	// Path is what the user has named.
+	// Path is the file or directory that the user named.
 	Path string
-	// Beside is a directory of which the user says that a description may name files in it.
+	// DiskDir is an extra directory, named by the user, that the description may refer to.
 	Beside string
 
-	dir     string // that of the description, if the files are in one
+	dir     string // directory of the description; empty for an archive
 	members map[string]member
-	archive string            // zip, or the packing of a tar; empty: none that has to be unpacked
-	partial bool              // there may be more members, behind those that were read
-	about   string            // the description's name; empty: there is none
+	archive string            // "zip" or the compression of a tar; empty if nothing needs unpacking
+	partial bool              // the scan stopped early, so more members may follow
+	about   string            // name of the description; empty if there is none
 	disk    string            // the only disk, if there is no description
-	plain   map[string]member // disks that were packed by themselves
+	plain   map[string]member // decompressed copies of individually compressed disks
 }
 
-// kinds end the names of descriptions, the best first.
+// descriptionExtensions lists the filename extensions of descriptions, in order of preference.
 var kinds = []string{".ovf", ".vmx", ".vbox", ".conf", ".xml"}
 
-// Open looks what is at a path.
+// OpenBundle finds the files of the guest at name. diskDir optionally names another directory that
+// holds disks; it is ignored for a downloaded guest.
 func Open(ctx context.Context, name, beside string) (*Set, error) {
 	s := &Set{Path: name, members: map[string]member{}}
 	if beside != "" && !disk.Holds(name) {
@@ -120,7 +122,7 @@ func (s *Set) openFile(ctx context.Context, name string, size int64) error {
 		if err != nil {
 			return err
 		}
-		if !tarred { // one disk
+		if !tarred { // a single compressed disk
 			s.archive = ""
 			s.disk = base
 			s.members[base] = member{path: name, size: size}
@@ -137,7 +139,8 @@ func (s *Set) openFile(ctx context.Context, name string, size int64) error {
 	return s.findAbout()
 }
 
-// openDirectory takes the files of a directory. about is the description; empty: the only one.
+// openDirectory uses the files of a directory. If description is empty, the directory must hold
+// only one guest.
 func (s *Set) openDirectory(dir, about string) (err error) {
 	if s.dir, err = filepath.EvalSymlinks(dir); err != nil {
 		return err
@@ -160,11 +163,11 @@ func (s *Set) openDirectory(dir, about string) (err error) {
 		}
 	}
 	err = s.findAbout()
-	clear(s.members) // looked for when they are needed
+	clear(s.members) // files in a directory are looked up on demand
 	return err
 }
 
-// findAbout finds the description, or the only disk, among the members.
+// findDescription finds the description, or else the only disk, among the members.
 func (s *Set) findAbout() error {
 	var rest []string
 	found := map[string][]string{}
@@ -194,10 +197,11 @@ func (s *Set) findAbout() error {
 	return nil
 }
 
-// ignored are files that a Mac puts beside others.
+// isAppleDouble reports whether name is one of the "._" files that macOS puts next to other files.
 func ignored(name string) bool { return strings.HasPrefix(path.Base(name), "._") }
 
-// Description is the text that describes the guest; an empty name: there is none, but only a disk.
+// Description returns the name and text of the guest's description. The name is empty if the bundle
+// is just a disk.
 func (s *Set) Description() (name string, text []byte, err error) {
 	if s.about == "" {
 		return "", nil, nil
@@ -206,10 +210,10 @@ func (s *Set) Description() (name string, text []byte, err error) {
 	return path.Base(s.about), text, err
 }
 
-// Disk is the name of the only disk, if there is no description.
+// OnlyDisk returns the name of the single disk of a bundle that has no description.
 func (s *Set) Disk() string { return s.disk }
 
-// small reads a file that is for people.
+// readText reads a description or manifest.
 func (s *Set) small(name string) ([]byte, error) {
 	m, err := s.find(name)
 	if err != nil {
@@ -235,7 +239,7 @@ type section struct {
 	io.Closer
 }
 
-// open reads a member that is not packed by its archive.
+// open opens a member that is not compressed by its archive.
 func (m member) open() (io.ReadCloser, error) {
 	file, err := os.Open(m.path)
 	if err != nil {
@@ -244,17 +248,17 @@ func (m member) open() (io.ReadCloser, error) {
 	return section{io.NewSectionReader(file, m.offset, m.size), file}, nil
 }
 
-// find looks for a file by the name that a description, or an image, has for it.
+// find looks up a file by the name that a description or an image uses for it.
 func (s *Set) find(name string) (member, error) {
 	m, err := s.findPlain(name)
-	if plain, failed := url.PathUnescape(name); errors.Is(err, FilesErrBad) && failed == nil && plain != name { // an OVF names files by URLs
+	if plain, failed := url.PathUnescape(name); errors.Is(err, FilesErrBad) && failed == nil && plain != name { // OVF refers to files by URL
 		return s.findPlain(plain)
 	}
 	return m, err
 }
 
 func (s *Set) findPlain(name string) (m member, err error) {
-	plain := strings.ReplaceAll(name, `\`, "/") // as Windows has it
+	plain := strings.ReplaceAll(name, `\`, "/") // Windows path separators
 	if s.dir == "" {
 		from := path.Dir(s.about)
 		plain = path.Join(from, plain)
@@ -288,10 +292,11 @@ func (s *Set) findPlain(name string) (m member, err error) {
 	return member{path: real, size: info.Size()}, nil
 }
 
-// outside says whether a clean relative name leads up.
+// escapesRoot reports whether a clean relative path leads to a parent directory.
 func outside(name string) bool { return name == ".." || strings.HasPrefix(name, "../") }
 
-// contains reports whether a path without links is in a directory that names may lead to.
+// contains reports whether a path with symlinks resolved is inside one of the permitted
+// directories.
 func (s *Set) contains(real string) bool {
 	for _, dir := range []string{s.dir, s.Beside} {
 		if inside, err := filepath.Rel(dir, real); dir != "" && err == nil && !outside(inside) {
@@ -301,16 +306,15 @@ func (s *Set) contains(real string) bool {
 	return false
 }
 
-// look finds the real path of a file: in the directory of the description, or in the one that the
-// user has named.
+// locate returns the real path of a file in the description's directory or in DiskDir.
 func (s *Set) look(name, plain string) (string, error) {
-	// The last two elements find Snapshots/disk.vdi of a directory that was moved.
+	// The last two path elements find Snapshots/disk.vdi after its directory was moved.
 	base := path.Base(plain)
 	tail := path.Join(path.Base(path.Dir(plain)), base)
 	places := []struct{ dir, name string }{{s.dir, plain}, {s.dir, base}, {s.Beside, base}, {s.dir, tail}, {s.Beside, tail}}
 	if path.IsAbs(plain) || len(plain) > 1 && plain[1] == ':' {
-		// The path itself comes first, then the user's directory: a file of the same name beside
-		// the description may be another disk.
+		// Try the path itself first and DiskDir next, because a file of the same name next to the
+		// description may be a different disk.
 		places[1], places[2] = places[2], places[1]
 		if real, err := filepath.EvalSymlinks(plain); err == nil && path.IsAbs(plain) && s.contains(real) {
 			return real, nil

@@ -38,7 +38,8 @@ func readChain(t *testing.T, path string, d Disk) ([]byte, error) {
 	return os.ReadFile(to)
 }
 
-// patch changes an image that qemu-img has made into an overlay of another, as VirtualBox links them.
+// linkToParent edits an image created by qemu-img into an overlay of another image, the way
+// VirtualBox links them.
 func patch(t *testing.T, path, parentPath string, change func(image, parent []byte)) {
 	t.Helper()
 	image, err := os.ReadFile(path)
@@ -52,8 +53,8 @@ func patch(t *testing.T, path, parentPath string, change func(image, parent []by
 	}
 }
 
-// TestSnapshotChains reads two snapshots over a base: the first has written MiB 0 and 1, the second
-// MiB 1, and has grown the disk.
+// TestSnapshotChains reads two snapshots over a base image. The first has written MiB 0 and 1; the
+// second has written MiB 1 and grown the disk.
 func TestSnapshotChains(t *testing.T) {
 	for format, link := range map[string]func(image, parent []byte){
 		"vmdk": func(_, _ []byte) {},
@@ -64,7 +65,7 @@ func TestSnapshotChains(t *testing.T) {
 		"vpc": func(image, parent []byte) {
 			image[63] = 4
 			copy(image[512+40:], parent[68:84])
-			// qemu-img marks all sectors of a block; keep those with data.
+			// qemu-img marks all sectors of a block as present; keep only those with data.
 			bitmap := int(binary.BigEndian.Uint32(image[1536:])) * 512
 			for sector := range 4096 {
 				if image[bitmap+512+sector*512] == 0 {
@@ -112,7 +113,8 @@ func TestSnapshotChains(t *testing.T) {
 	}
 }
 
-// TestDeclaredRaw: a guest may have written a qcow2 header that names its neighbour's disk.
+// TestDeclaredRaw checks that a disk declared raw is not probed, because its guest may have written
+// a qcow2 header that refers to another guest's disk.
 func TestDeclaredRaw(t *testing.T) {
 	dir := t.TempDir()
 	content(t, dir+"/neighbour.raw")

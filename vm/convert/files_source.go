@@ -11,7 +11,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Source resolves a disk of a description. It consists of files of this set only, which all exist.
+// Source resolves a disk of the description. The result consists only of existing files of this
+// bundle.
 func (s *Set) Source(d Disk) (disk.Source, error) {
 	var chain []disk.File
 	for _, name := range d.Files() {
@@ -31,16 +32,17 @@ func (s *Set) Source(d Disk) (disk.Source, error) {
 	return source, nil
 }
 
-// Distinct refuses disks whose different paths lead to one file here. VMware gives the first disk
-// on each datastore the same file name, and the guest would get one of them twice.
+// CheckDistinctDisks fails if two disks with different paths resolve to the same local file. VMware
+// gives the first disk on each datastore the same filename, so the guest would get one of them
+// twice.
 func (s *Set) Distinct(disks []Disk) error {
-	if s.dir == "" { // an archive's members are found by their whole paths
+	if s.dir == "" { // archive members are looked up by their full path
 		return nil
 	}
 	names := map[string]string{}
 	for _, d := range disks {
 		m, err := s.find(d.File)
-		if d.File == "" || err != nil { // Source reports that
+		if d.File == "" || err != nil { // Source reports this error
 			continue
 		}
 		if other, taken := names[m.path]; taken && other != d.File {
@@ -52,7 +54,8 @@ func (s *Set) Distinct(disks []Disk) error {
 	return nil
 }
 
-// unpackedFile finds a file that a description names. It returns ErrPacked until Unpack has run.
+// unpackedFile finds a file that the description names. For a compressed file it returns
+// ErrCompressed until Unpack has run.
 func (s *Set) unpackedFile(name string) (disk.File, error) {
 	m, err := s.find(name)
 	if err != nil {
@@ -80,10 +83,11 @@ func (m member) file() (disk.File, error) {
 	return file, err
 }
 
-// finder keeps the names in an image within the files of a set.
+// bundleFinder is a disk.Finder that confines the references in an image to the files of a Bundle.
 type finder struct{ *Set }
 
-// Backing looks beside the overlay, and then where a description's names lead.
+// Backing looks for a backing file next to the overlay first, and then like any file in a
+// description.
 func (s finder) Backing(of disk.File, name string) (disk.File, error) {
 	if s.dir == "" {
 		return disk.File{}, fmt.Errorf("%w: it has only what differs from %.100q: merge the two first, and export the guest again", FilesErrBad, name)
@@ -99,7 +103,7 @@ func (s finder) Backing(of disk.File, name string) (disk.File, error) {
 	return m.file()
 }
 
-// Extent finds a file that an image names as a part of it, and that lies beside it.
+// Extent finds an extent file, which must be next to the image that refers to it.
 func (s finder) Extent(of disk.File, name string) (disk.File, error) {
 	if strings.ContainsAny(name, `/\:`) || name == ".." {
 		return disk.File{}, fmt.Errorf("%w: it names the file %.100q", ErrOutside, name)

@@ -23,7 +23,7 @@ const (
 	text = "<Envelope/>"
 )
 
-// shell runs commands in a directory as their users would.
+// shell runs shell commands in dir.
 func shell(t *testing.T, dir, commands string) {
 	t.Helper()
 	command := exec.CommandContext(t.Context(), "sh", "-ec", commands)
@@ -33,7 +33,7 @@ func shell(t *testing.T, dir, commands string) {
 	}
 }
 
-// content writes a disk whose bytes are known, with a hole.
+// writeTestDisk writes a disk with known data and a range of zeros, and returns its contents.
 func content(t *testing.T, path string) []byte {
 	t.Helper()
 	data := make([]byte, 4*mib)
@@ -45,7 +45,7 @@ func content(t *testing.T, path string) []byte {
 	return data
 }
 
-// read copies a disk of a set as an import does.
+// importDisk copies a disk of a bundle as an import does, and returns its contents.
 func read(ctx context.Context, t *testing.T, s *Set, name string) ([]byte, error) {
 	t.Helper()
 	if s.Packed([]string{name}) {
@@ -71,7 +71,8 @@ func read(ctx context.Context, t *testing.T, s *Set, name string) ([]byte, error
 	return os.ReadFile(to)
 }
 
-// TestDisks reads each format, in each kind of archive that is about, where it is.
+// TestBundleDiskFormats reads the supported disk formats from a directory and from each common kind
+// of archive.
 func TestDisks(t *testing.T) {
 	dir := t.TempDir()
 	want := content(t, filepath.Join(dir, "disk.raw"))
@@ -125,8 +126,8 @@ func TestDisks(t *testing.T) {
 	}
 }
 
-// TestRefused: what leads out, lies or is cut off is refused in words and in seconds, and nothing
-// of it is opened.
+// TestBundleRejectsBadInput checks that escaping, malformed and truncated input is rejected within
+// seconds with a clear error, and that nothing it refers to is opened.
 func TestRefused(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret.raw")
 	content(t, secret)
@@ -187,7 +188,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestBeside: a directory that the user has named may have what a description names.
+// TestDiskDir checks that a description may refer to files in the directory that the user named.
 func TestBeside(t *testing.T) {
 	images, dir := t.TempDir(), t.TempDir()
 	want := content(t, filepath.Join(images, "web.raw"))
@@ -201,7 +202,7 @@ func TestBeside(t *testing.T) {
 	}
 }
 
-// TestManifest compares what has a checksum, whatever its line ends with.
+// TestManifest checks that files are verified against a manifest with LF or CRLF line endings.
 func TestManifest(t *testing.T) {
 	dir := t.TempDir()
 	data := content(t, filepath.Join(dir, "disk.raw"))

@@ -22,7 +22,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// packings are what files are packed with, by how they begin.
+// compressionMagics identifies compression formats by their first bytes.
 var packings = []struct{ begin, name string }{
 	{"\x1f\x8b", "gzip"}, {"\xfd7zXZ\x00", "xz"}, {"\x28\xb5\x2f\xfd", "zstd"}, {"BZh", "bzip2"}, {"\x89LZO\x00", "lzop"},
 }
@@ -43,7 +43,7 @@ type closer struct {
 
 func (c closer) Close() error { return c.close() }
 
-// unpacked reads what is packed. Both readers have to be closed.
+// newDecompressor returns a reader that decompresses r. The caller must close both readers.
 func unpacked(ctx context.Context, r io.Reader, packing string) (io.ReadCloser, error) {
 	switch packing {
 	case "gzip":
@@ -66,7 +66,7 @@ func unpacked(ctx context.Context, r io.Reader, packing string) (io.ReadCloser, 
 	return nil, fmt.Errorf("%w: it is packed with %s: unpack it first", FilesErrBad, packing)
 }
 
-// unxz has the program unpack, in bounded memory.
+// unxz decompresses r with the xz program, under a memory limit.
 func unxz(ctx context.Context, r io.Reader) (io.ReadCloser, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	command := exec.CommandContext(ctx, "xz", "--decompress", "--stdout", "--memlimit-decompress=512MiB")
@@ -84,7 +84,7 @@ func unxz(ctx context.Context, r io.Reader) (io.ReadCloser, error) {
 		cancel()
 		return nil, err
 	}
-	var last error // once there is one
+	var last error // sticky read error
 	read := readerFunc(func(p []byte) (int, error) {
 		if last != nil {
 			return 0, last
@@ -102,7 +102,7 @@ func unxz(ctx context.Context, r io.Reader) (io.ReadCloser, error) {
 	return closer{read, func() error {
 		cancel()
 		if last == nil || !errors.Is(last, io.EOF) && command.ProcessState == nil {
-			_ = command.Wait() // it was not read to its end
+			_ = command.Wait() // the output was not read to the end
 		}
 		return nil
 	}}, nil
@@ -112,7 +112,7 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// Plain reads a file as it is unpacked.
+// OpenDecompressed opens a file for reading, and decompresses it if it is compressed.
 func Plain(ctx context.Context, name string) (io.ReadCloser, error) {
 	file, err := os.Open(name)
 	if err != nil {
@@ -131,7 +131,7 @@ func Plain(ctx context.Context, name string) (io.ReadCloser, error) {
 	return closer{plain, func() error { return errors.Join(plain.Close(), file.Close()) }}, nil
 }
 
-// Packed says whether some of these disks have to be unpacked before they can be read.
+// NeedsUnpack reports whether any of the disks must be decompressed before it can be read.
 func (s *Set) Packed(disks []string) bool {
 	for _, name := range disks {
 		if _, err := s.unpackedFile(name); errors.Is(err, ErrPacked) {
@@ -141,7 +141,7 @@ func (s *Set) Packed(disks []string) bool {
 	return false
 }
 
-// Unpack writes disks that are packed to a directory. tell hears how many bytes were written.
+// Unpack decompresses the compressed disks into dir. onProgress receives the total bytes written.
 func (s *Set) Unpack(ctx context.Context, dir string, disks []string, tell func(bytes int64)) error {
 	u := unpacking{ctx: ctx, dir: dir, tell: tell}
 	wanted := map[string]bool{}
@@ -217,7 +217,7 @@ func (s *Set) unpackArchive(u *unpacking, wanted map[string]bool) error {
 	return err
 }
 
-// packing is what a disk is packed with by itself.
+// compression returns the compression format of the member's own contents, or "".
 func (m member) packing() (string, error) {
 	r, err := m.open()
 	if err != nil {
@@ -253,7 +253,7 @@ func (s *Set) unpackDisk(u *unpacking, name string, m member, packing string) er
 	return err
 }
 
-// unpacking writes files, and leaves holes where they have zeroes.
+// unpacker writes numbered sparse files into a directory.
 type unpacking struct {
 	ctx   context.Context
 	dir   string
@@ -296,8 +296,8 @@ func (u *unpacking) write(r io.Reader) (m member, err error) {
 	}
 }
 
-// ended says whether a reader that gave less than was asked for has nothing more, rather than
-// being cut off: it says so when it is asked again.
+// isCleanEOF reports whether a short read was the true end of r rather than truncated input. Only a
+// true end returns io.EOF on the next read.
 func ended(r io.Reader) bool {
 	n, err := r.Read(make([]byte, 1))
 	return n == 0 && errors.Is(err, io.EOF)

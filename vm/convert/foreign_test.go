@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// TestParse reads descriptions as other programs write them; the files were written from the
-// formats' public descriptions.
+// TestParse parses a description in each supported format. The test files were written from the
+// formats' public documentation.
 func TestParse(t *testing.T) {
 	const gib = 1 << 30
 	tpm, cd, floppy := "a TPM, with all that is sealed by it", "a CD-ROM drive", "a floppy drive"
@@ -67,13 +67,13 @@ func TestParse(t *testing.T) {
 		if again, err := Parse(name, []byte(strings.ReplaceAll(string(text), "\n", "\r\n"))); err != nil || !reflect.DeepEqual(again, want) {
 			t.Errorf("%s with CRLF: %+v, %v", name, again, err)
 		}
-		for cut := 0; cut < len(text); cut += 37 { // whatever comes of it, it is no panic
+		for cut := 0; cut < len(text); cut += 37 { // truncated input must not panic
 			_, _ = Parse(name, text[:cut])
 		}
 	}
 }
 
-// TestParseRefuses: what cannot be a guest here is told in words, at once and in bounded memory.
+// TestParseRefuses checks that unusable descriptions fail with a clear error, in bounded memory.
 func TestParseRefuses(t *testing.T) {
 	ovf, err := os.ReadFile("testdata/nameless.ovf")
 	if err != nil {

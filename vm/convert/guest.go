@@ -13,38 +13,39 @@ import (
 	"vmctl/vm/parse"
 )
 
-// ErrBad means that a description cannot be used.
+// ErrBadDescription means that a VM description cannot be used.
 var ErrBad = errors.New("not a usable description of a guest")
 
-// MostText is the size of the largest description that is read.
+// MaxDescriptionSize is the size in bytes of the largest description that is read.
 const MostText = 2 << 20
 
-// Guest is one as another hypervisor describes it.
+// Guest is a virtual machine as another hypervisor describes it.
 type Guest struct {
-	Kind     string // of the description, for people
-	Name     string // as it is called there; may be empty, and anything
-	UUID     string // empty: not said
-	CPUs     int    // 0: not said
-	Memory   int64  // bytes; 0: not said
-	Firmware string // BIOS or UEFI; empty: not said
-	System   string // what runs in it, as it is called there
+	Kind     string // format of the description, for display
+	Name     string // original name; may be empty or contain any characters
+	UUID     string // empty if unspecified
+	CPUs     int    // 0 if unspecified
+	Memory   int64  // bytes; 0 if unspecified
+	Firmware string // BIOS or UEFI; empty if unspecified
+	System   string // guest OS, in the source hypervisor's naming
 	Disks    []Disk
-	Boot     int // the disk that it boots from
+	Boot     int // index of the boot disk
 	NICs     []NIC
-	// Left is what it has there and does not get here, a few words each.
+	// Omitted lists the features that are not imported, as a short phrase each.
 	Left []string
-	// Notes are what was assumed or changed, a sentence each.
+	// Notes lists what was assumed or changed, as a sentence each.
 	Notes []string
-	// LocalTime is set if its hardware clock runs in local time.
+	// LocalTime is set if the guest's hardware clock runs in local time.
 	LocalTime bool
 }
 
-// maxDevices limits the disks and the NICs of a description. No guest here can have as many.
+// maxDevices limits the number of disks and of NICs in a description. No vmctl guest can have that
+// many.
 const maxDevices = 256
 
 var errDevices = fmt.Errorf("%w: it has more than %d disks or NICs", ErrBad, maxDevices)
 
-// What several kinds of description leave behind.
+// Entries of Guest.Omitted that several formats share.
 const (
 	leftSnapshots = "its snapshots (the current state is imported)"
 	leftMemory    = "its saved memory (it boots as after a power cut)"
@@ -56,11 +57,11 @@ const (
 	UEFI = "uefi"
 )
 
-// Disk is one of a Guest's.
+// Disk is a disk of a Guest.
 type Disk struct {
-	File string // as it is named there; empty: there is none, and the disk is empty
-	Size int64  // as it is said to be; 0: not said
-	Bus  string // ide, sata, scsi, virtio, nvme; empty: not said
+	File string // filename in the description; empty for a blank disk
+	Size int64  // declared size in bytes; 0 if unspecified
+	Bus  string // ide, sata, scsi, virtio or nvme; empty if unspecified
 	Slot string // where it was attached, such as scsi0 or vda
 	// Format is "raw" if the description says so. Such a file is not probed: its guest may have
 	// written what looks like another format.
@@ -69,7 +70,7 @@ type Disk struct {
 	Parents []string
 }
 
-// Files returns the names of the disk's files, the newest first.
+// Files returns the filenames of the disk's backing chain, top layer first.
 func (d Disk) Files() []string {
 	if d.File == "" {
 		return nil
@@ -77,25 +78,26 @@ func (d Disk) Files() []string {
 	return append([]string{d.File}, d.Parents...)
 }
 
-// NIC is one of a Guest's network cards.
+// NIC is a network interface of a Guest.
 type NIC struct {
-	MAC     string // of the form 52:54:00:12:34:56; empty: not said
-	Network string // as it is called there
-	VLAN    int    // 0: none
-	// Apart says that it leads to other guests alone, or nowhere.
+	MAC     string // in the form 52:54:00:12:34:56; empty if unspecified
+	Network string // network name on the source hypervisor
+	VLAN    int    // 0 if untagged
+	// Isolated is set if the NIC reaches only other guests, or is disconnected.
 	Apart bool
-	Model string // in lower case, such as virtio or vmxnet3; empty: not said
+	Model string // lower case, such as virtio or vmxnet3; empty if unspecified
 }
 
-// unplugged returns the NIC with its cable out.
+// unplugged returns a disconnected copy of the NIC.
 func (n NIC) unplugged() NIC {
 	return NIC{MAC: n.MAC, Model: n.Model, Network: "unplugged", Apart: true}
 }
 
-// Parse reads the description of one guest. Its file's name tells kinds apart that look alike.
+// ParseDescription parses the description of a single guest. The extension of the filename selects
+// the format.
 func Parse(name string, data []byte) (Guest, error) { return ParseGuest(name, data, "") }
 
-// ParseGuest is Parse for the guest of a vApp that has a name or ID.
+// ParseNamedGuest is like ParseDescription, but selects one guest of a vApp by name or ID.
 func ParseGuest(name string, data []byte, which string) (g Guest, err error) {
 	if len(data) > MostText {
 		return g, fmt.Errorf("%w: it has more than %d MiB", ErrBad, MostText>>20)
@@ -133,8 +135,9 @@ func ParseGuest(name string, data []byte, which string) (g Guest, err error) {
 	return g, nil
 }
 
-// HasVirtio says whether the guest can be taken to find a disk, which has a format, on virtio. Linux
-// does if it comes from QEMU; elsewhere its initramfs may have the drivers of the old machine alone.
+// HasVirtio reports whether the guest can be expected to find the given disk on a virtio bus.
+// format is the disk's image format. A Linux guest that comes from QEMU can; from another
+// hypervisor, its initramfs may hold only the drivers for the old machine.
 func (g Guest) HasVirtio(disk int, format string) bool {
 	bus := ""
 	if disk < len(g.Disks) {
@@ -146,7 +149,7 @@ func (g Guest) HasVirtio(disk int, format string) bool {
 	return bus != "ide" && bus != "sata" && slices.Contains([]string{"", "raw", "qcow2", "vma"}, format) && (bus == "" || g.Kind == "libvirt" || g.Kind == "Proxmox VE")
 }
 
-// Windows says whether Windows runs in it, which has no drivers for virtio of its own.
+// IsWindows reports whether the guest runs Windows, which has no built-in virtio drivers.
 func (g Guest) Windows() bool {
 	system := strings.ToLower(g.System)
 	return strings.Contains(system, "win") && !strings.Contains(system, "darwin") || slices.Contains([]string{"wxp", "w2k", "w2k3", "w2k8", "wvista"}, system)
@@ -154,7 +157,8 @@ func (g Guest) Windows() bool {
 
 var notPlain = regexp.MustCompile(`[^a-z0-9.-]+`)
 
-// PlainName makes a name for a guest of whatever something is called elsewhere; it may be empty.
+// SanitizeName converts a name from another hypervisor into a valid guest name. The result may be
+// empty.
 func PlainName(name string) string {
 	name = strings.NewReplacer("ä", "ae", "ö", "oe", "ü", "ue", "ß", "ss", "é", "e", "è", "e", "..", ".").Replace(strings.ToLower(name))
 	name = strings.Trim(notPlain.ReplaceAllString(name, "-"), "-.")
@@ -166,7 +170,8 @@ func PlainName(name string) string {
 
 var twelve = regexp.MustCompile(`^[0-9a-f]{12}$`)
 
-// address gives a card's address the form that it has here; empty: it is none.
+// normalizeMAC returns a MAC address in lower case with colons, or "" if it is invalid or all
+// zeros.
 func address(mac string) string {
 	plain := strings.NewReplacer(":", "", "-", "", ".", "").Replace(strings.ToLower(strings.TrimSpace(mac)))
 	if !twelve.MatchString(plain) || plain == "000000000000" {
@@ -179,7 +184,7 @@ func address(mac string) string {
 	return strings.Join(pairs, ":")
 }
 
-// distinct leaves the first of equal ones, and says how many there were.
+// collapseDuplicates keeps the first of equal entries and appends their count to it.
 func distinct(list []string) (out []string) {
 	count := map[string]int{}
 	for _, one := range list {
@@ -197,7 +202,8 @@ func distinct(list []string) (out []string) {
 
 var power = regexp.MustCompile(`^byte\s*\*\s*(2|10)\s*\^\s*(\d{1,2})$`)
 
-// foreignBytes is a quantity in the units that a description names; otherwise: what no unit means.
+// parseQuantity converts a quantity and unit from a description to bytes. defaultUnit is the
+// multiplier if no unit is given.
 func foreignBytes(quantity, unit string, otherwise int64) (int64, error) {
 	quantity = strings.TrimSpace(quantity)
 	if quantity == "" {

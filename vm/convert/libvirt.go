@@ -52,7 +52,7 @@ type libvirtDomain struct {
 
 type libvirtElement struct{ XMLName xml.Name }
 
-// libvirtLeft is what stays behind, by the name of its element.
+// libvirtOmitted describes the features that are not imported, by XML element name.
 var libvirtLeft = map[string]string{
 	"hostdev": "a device of its host", "filesystem": "a directory of its host", "tpm": "a TPM, with all that is sealed by it", "sound": "a sound card",
 	"redirdev": "USB redirection", "smartcard": "a smart card reader", "parallel": "a parallel port", "watchdog": "a watchdog", "shmem": "shared memory",
@@ -99,8 +99,9 @@ func (d libvirtDisk) bus() string {
 	return firstOf(d.Target.Bus, map[string]string{"vd": "virtio", "hd": "ide", "sd": "scsi"}[d.Target.Dev[:min(2, len(d.Target.Dev))]])
 }
 
-// inGuestOrder sorts disks by bus, in the order in which the buses first appear, and then as the
-// guest finds them: by address, or by target name, from which libvirt derives missing addresses.
+// sortInGuestOrder sorts disks by bus, in the order in which the buses first appear. Within a bus
+// it sorts them as the guest enumerates them: by address, or else by target name, from which
+// libvirt derives missing addresses.
 func inGuestOrder(disks []libvirtDisk) {
 	buses, unaddressed := map[string]int{}, map[string]bool{}
 	for _, d := range disks {
@@ -123,7 +124,8 @@ func inGuestOrder(disks []libvirtDisk) {
 	})
 }
 
-// windowsSign returns the setting that libvirt's tools give to Windows alone, or "".
+// windowsHint describes a setting that libvirt's tools use only for Windows guests, or returns ""
+// if there is none.
 func (v libvirtDomain) windowsSign() string {
 	if v.HyperV != nil {
 		return "Hyper-V enlightenments"

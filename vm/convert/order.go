@@ -30,7 +30,7 @@ func (g *Guest) mergeBuses() {
 	g.Disks, g.Boot = disks, slices.Index(order, g.Boot)
 }
 
-// bootFrom makes the first of the slots that has a disk the boot disk.
+// bootFrom selects the disk in the first occupied one of the given slots as the boot disk.
 func (g *Guest) bootFrom(slots ...string) {
 	index := map[string]int{}
 	for i, d := range g.Disks {
@@ -44,7 +44,7 @@ func (g *Guest) bootFrom(slots ...string) {
 	}
 }
 
-// ordered returns the keys so that scsi0:10 comes behind scsi0:2.
+// naturalSortedKeys returns the keys in natural order, so that scsi0:10 comes after scsi0:2.
 func ordered(values map[string]string) (keys []string) {
 	sortKeys := make(map[string]string, len(values))
 	for key := range values {
@@ -54,7 +54,7 @@ func ordered(values map[string]string) (keys []string) {
 	return keys
 }
 
-// numbersWithLength puts its length before each number, so that a longer one sorts later.
+// naturalSortKey prefixes each number in key with its length, so that longer numbers sort later.
 func numbersWithLength(key string) string {
 	var out []byte
 	for i := 0; i < len(key); {

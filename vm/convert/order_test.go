@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestWhatBootsAndWhereCardsLead: a guest that lands in another network, or boots its data, is worse than none.
+// TestBootDiskAndNetworks checks the boot disk and NIC attachments in each format. A guest that
+// boots its data disk or lands in the wrong network is worse than a failed import.
 func TestWhatBootsAndWhereCardsLead(t *testing.T) {
 	disk := func(id string, place int) string {
 		return fmt.Sprintf("<Item><ResourceType>17</ResourceType><Parent>3</Parent><AddressOnParent>%d</AddressOnParent><HostResource>/file/%s</HostResource></Item>", place, id)

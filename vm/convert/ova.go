@@ -17,16 +17,16 @@ const block = 512
 
 func padded(size int64) int64 { return (size + block - 1) / block * block }
 
-// ovaMember is a file in the archive.
+// ovaMember is a file in an OVA archive.
 type ovaMember struct {
 	name     string
-	at, size int64 // of its content
+	at, size int64 // offset and length of the contents
 }
 
-// header writes what stands before a member's content.
+// writeHeader writes the tar header that precedes the member's contents.
 func (m ovaMember) header(out io.WriterAt, now time.Time) error {
 	format := tar.FormatUSTAR
-	if m.size >= 8<<30 { // what that can say
+	if m.size >= 8<<30 { // the USTAR size limit
 		format = tar.FormatGNU
 	}
 	var head bytes.Buffer
@@ -40,12 +40,12 @@ func (m ovaMember) header(out io.WriterAt, now time.Time) error {
 	return err
 }
 
-// Write writes a guest whose disks have File and Size. disk writes one of them as a VMDK, and says
-// how long that is.
+// WriteOVA writes g as an OVA. Each of its disks must have File and Size set. writeDisk writes disk
+// i as a VMDK and returns the number of bytes written.
 func Write(out io.WriterAt, g Guest, disk func(i int, to io.Writer) (int64, error)) error {
 	now, lengths, sums := time.Now().Truncate(time.Second), make([]int64, len(g.Disks)), make([]hash.Hash, len(g.Disks)+1)
 	for i := range lengths {
-		lengths[i] = math.MaxInt64 // no number is longer
+		lengths[i] = math.MaxInt64 // reserves room for the longest possible number
 	}
 	about := ovaMember{name: g.Name + ".ovf", at: block, size: int64(len(OVF(g, lengths)))}
 	manifest := ovaMember{name: g.Name + ".mf", at: about.at + padded(about.size) + block}

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// TestWrite reads what was written as an import does, and has tar agree.
+// TestWriteOVA checks that both tar and the importer can read a written OVA.
 func TestWrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "web.ova")
 	file, err := os.Create(path)

@@ -9,13 +9,14 @@ import (
 	"strings"
 )
 
-// envelope is an OVF. Names are those without a namespace: dialects differ in these. oVirt, for
-// which virt-v2v writes too, has sections whose type is an attribute.
+// ovfEnvelope is the root of an OVF descriptor. Elements are matched without their namespace,
+// because namespaces differ between dialects. oVirt, whose format virt-v2v also writes, gives the
+// type of a section as an attribute.
 type envelope struct {
 	Files []ovfFile `xml:"References>File"`
 	Disks []ovfDisk `xml:"DiskSection>Disk"`
 	ovfContent
-	properties map[string]string // defaults, by key
+	properties map[string]string // default values by key
 	Sections   []ovfSection      `xml:"Section"`
 	Sizes      []struct {
 		ID      string `xml:"id,attr"`
@@ -38,7 +39,7 @@ type ovfDisk struct {
 }
 
 type ovfSystem struct {
-	ovfContent           // of a vApp
+	ovfContent           // set for a vApp
 	Startup    *struct{} `xml:"StartupSection"`
 
 	ID        string        `xml:"id,attr"`
@@ -48,15 +49,15 @@ type ovfSystem struct {
 	Hardware  []ovfSection  `xml:"VirtualHardwareSection"`
 	Sections  []ovfSection  `xml:"Section"`
 	Settings  []ovfProperty `xml:"ProductSection>Property"`
-	BootOrder []ovfBoot     `xml:"BootOrderSection"` // VMware's
-	// VirtualBox adds its own description, which alone has some of it.
+	BootOrder []ovfBoot     `xml:"BootOrderSection"` // VMware only
+	// VirtualBox embeds its own description, which is the only source of some settings.
 	Machine *vboxMachine `xml:"Machine"`
 }
 
 func (s *ovfSystem) name() string { return firstOf(s.Name, s.ID) }
 
 type ovfOS struct {
-	Type        string `xml:"osType,attr"` // VMware's
+	Type        string `xml:"osType,attr"` // VMware only
 	VirtualBox  string `xml:"OSType"`
 	Description string `xml:"Description"`
 }
@@ -88,26 +89,26 @@ type ovfItem struct {
 	Resource    int      `xml:"ResourceType"`
 	SubType     string   `xml:"ResourceSubType"`
 	ID          string   `xml:"InstanceID"`
-	OldID       string   `xml:"InstanceId"` // of OVF 0.9
+	OldID       string   `xml:"InstanceId"` // OVF 0.9
 	Connected   string   `xml:"AutomaticAllocation"`
 	Limit       string   `xml:"Limit"`
 	Reservation string   `xml:"Reservation"`
 	Parent      string   `xml:"Parent"`
 	Place       string   `xml:"AddressOnParent"`
-	For         string   `xml:"configuration,attr"` // sizes of the guest that have it; empty: all
+	For         string   `xml:"configuration,attr"` // deployment options that include the item; empty means all
 	Bound       string   `xml:"bound,attr"`
 	Quantity    string   `xml:"VirtualQuantity"`
 	Units       string   `xml:"AllocationUnits"`
 	Host        []string `xml:"HostResource"`
 	Connection  []string `xml:"Connection"`
 	Address     string   `xml:"Address"`
-	MAC         string   `xml:"MACAddress"`     // oVirt's
-	Kind        string   `xml:"Type"`           // oVirt's
-	Sockets     string   `xml:"num_of_sockets"` // oVirt's
-	Cores       string   `xml:"cpu_per_socket"` // oVirt's
+	MAC         string   `xml:"MACAddress"`     // oVirt only
+	Kind        string   `xml:"Type"`           // oVirt only
+	Sockets     string   `xml:"num_of_sockets"` // oVirt only
+	Cores       string   `xml:"cpu_per_socket"` // oVirt only
 }
 
-// Resource types of an item, as CIM numbers them.
+// CIM resource types of an item.
 const (
 	resourceCPU, resourceMemory          = 3, 4
 	resourceIDE, resourceSCSI            = 5, 6
@@ -204,7 +205,7 @@ func (e envelope) hardware(g *Guest, section ovfSection, boot []ovfBoot) (err er
 				return err
 			}
 		case resourceNIC:
-			card := NIC{MAC: firstOf(item.Address, item.MAC), Model: strings.TrimLeft(item.SubType, "0123456789")} // oVirt has a number
+			card := NIC{MAC: firstOf(item.Address, item.MAC), Model: strings.TrimLeft(item.SubType, "0123456789")} // oVirt uses a number
 			if len(item.Connection) > 0 {
 				card.Network = item.Connection[0]
 			}
@@ -220,8 +221,8 @@ func (e envelope) hardware(g *Guest, section ovfSection, boot []ovfBoot) (err er
 	return nil
 }
 
-// disks gives the guest its disks, by bus, controller and address. Unless a boot order says
-// otherwise it boots from the bus that the OVF has a disk on first.
+// addDisks adds the disks to g, sorted by bus, controller and address. Without an explicit boot
+// order, the guest boots from the bus of the first disk in the OVF.
 func (e envelope) disks(g *Guest, items []ovfItem, boot []ovfBoot) error {
 	type attached struct {
 		item                          ovfItem
@@ -301,7 +302,7 @@ func (e envelope) defaultSize() (size string) {
 	return size
 }
 
-// chosen returns the items of the default deployment option.
+// defaultItems returns the items of the default deployment option.
 func (e envelope) chosen(items []ovfItem) []ovfItem {
 	size := e.defaultSize()
 	return slices.DeleteFunc(items, func(i ovfItem) bool {
@@ -309,7 +310,7 @@ func (e envelope) chosen(items []ovfItem) []ovfItem {
 	})
 }
 
-// left is what an item is that no guest has here.
+// omitted describes an item that is not imported. It returns "" for an item that needs no mention.
 func (i ovfItem) left() string {
 	switch i.Resource {
 	case resourceFloppy:
@@ -342,7 +343,7 @@ func (i ovfItem) left() string {
 	return ""
 }
 
-// disk finds one by the words of an item: ovf:/disk/ID, /file/ID, or what oVirt has.
+// resolveDisk finds the disk for a HostResource: ovf:/disk/ID, /file/ID, or oVirt's file reference.
 func (e envelope) disk(resource string) (d Disk, err error) {
 	words := strings.TrimPrefix(strings.TrimSpace(resource), "ovf:")
 	if strings.HasPrefix(words, "//") { // OVF 0.9
@@ -361,7 +362,7 @@ func (e envelope) disk(resource string) (d Disk, err error) {
 			if one.Parent != "" {
 				return d, fmt.Errorf("%w: disk %.60q has only what differs from another one: remove the guest's snapshots there, and export it again", ErrBad, one.ID)
 			}
-			if key, ok := strings.CutPrefix(one.Capacity, "${"); ok { // the user is asked for it; a file knows its own
+			if key, ok := strings.CutPrefix(one.Capacity, "${"); ok { // a property set at deployment; an image file has its own size
 				if value, known := e.properties[strings.TrimSuffix(key, "}")]; known || one.File != "" {
 					one.Capacity = value
 				}
@@ -401,7 +402,7 @@ func firstOf(list ...string) string {
 	return ""
 }
 
-// number is a count; 0: not said, or none.
+// parseCount parses a non-negative integer. It returns 0 if text is empty or invalid.
 func number(text string) int {
 	n, err := strconv.Atoi(strings.TrimSpace(text))
 	if err != nil || n < 0 {
@@ -410,7 +411,8 @@ func number(text string) int {
 	return n
 }
 
-// firmware reads what is said of it everywhere: efi, uefi, EFI64, ovmf, bios, seabios.
+// parseFirmware maps the firmware names of all formats (efi, uefi, EFI64, ovmf, bios, seabios) to
+// UEFI or BIOS. It returns "" for empty text.
 func firmware(text string) string {
 	text = strings.ToLower(strings.TrimSpace(text))
 	switch {

@@ -10,13 +10,14 @@ import (
 	"github.com/zeebo/blake3"
 )
 
-// Client asks a Sender.
+// P2VClient copies the disks of a running machine by sending requests to its P2VServer.
 type Client struct {
 	in  *bufio.Reader
 	out *bufio.Writer
 }
 
-// NewClient speaks to a Sender over its input and output.
+// NewP2VClient returns a client that reads a P2VServer's responses from in and writes requests to
+// out.
 func NewClient(in io.Reader, out io.Writer) *Client {
 	return &Client{bufio.NewReaderSize(in, 1<<20), bufio.NewWriterSize(out, 1<<20)}
 }
@@ -40,7 +41,7 @@ func (c *Client) answer() (a answer, err error) {
 	return a, a.err()
 }
 
-// Describe says what the machine is.
+// Describe returns the hardware and operating system of the remote machine.
 func (c *Client) Describe() (Machine, error) {
 	if err := c.ask(request{Do: doDescribe}, nil); err != nil {
 		return Machine{}, err
@@ -55,10 +56,10 @@ func (c *Client) Describe() (Machine, error) {
 	return *a.Machine, nil
 }
 
-// Freeze has the file systems on a disk stand still; Thaw lets all go on.
+// Freeze freezes the file systems on a disk until Thaw is called.
 func (c *Client) Freeze(disk string) error { return c.do(request{Do: doFreeze, Disk: disk}) }
 
-// Thaw ends what Freeze has begun.
+// Thaw thaws all frozen file systems.
 func (c *Client) Thaw() error { return c.do(request{Do: doThaw}) }
 
 func (c *Client) do(q request) error {
@@ -69,18 +70,18 @@ func (c *Client) do(q request) error {
 	return err
 }
 
-// Copy is that of one disk.
+// DiskCopy tracks the incremental copy of one physical disk.
 type Copy struct {
 	disk PhysicalDisk
 	to   io.WriterAt
-	sums []physicalSum // of what is there by now; nil: nothing was copied yet
+	sums []physicalSum // of the blocks copied so far; nil before the first pass
 }
 
-// NewCopy writes a disk to one of its size, all zeroes.
+// NewDiskCopy returns a copy of disk into to, which must be of the same size and zeroed.
 func NewCopy(disk PhysicalDisk, to io.WriterAt) *Copy { return &Copy{disk: disk, to: to} }
 
-// Pass copies all that is not there yet, and says how many bytes that was. tell hears up to where
-// it is, about, and how many bytes have come.
+// CopyPass copies the blocks that differ from the local copy, and returns the number of bytes
+// copied. onProgress receives the approximate offset reached and the bytes copied so far.
 func (c *Client) Pass(p *Copy, tell func(at, bytes int64)) (bytes int64, err error) {
 	if err := c.ask(request{Do: doSend, Disk: p.disk.Path, Sums: len(p.sums)}, p.sums); err != nil {
 		return 0, err

@@ -17,7 +17,7 @@ func word(path ...string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// describe looks at the machine that this runs on.
+// describeMachine returns the hardware and operating system of the local machine.
 func describe() *Machine {
 	name, _ := os.Hostname()
 	m := &Machine{Name: name, CPUs: runtime.NumCPU(), Disks: []PhysicalDisk{}, NICs: []PhysicalNIC{}, ByPath: []string{}}
@@ -62,8 +62,8 @@ func describe() *Machine {
 	return m
 }
 
-// mountedOf are the places where file systems are mounted that are on a disk, its partitions, or
-// what is built on these; each once.
+// mountPoints returns one mount point for each file system on a disk, its partitions, or devices
+// stacked on them.
 func mountedOf(disk string) (places []string) {
 	numbers := map[string]bool{}
 	var add func(dir string)
@@ -94,7 +94,7 @@ func mountedOf(disk string) (places []string) {
 			continue
 		}
 		number := fields[2]
-		if i := slices.Index(fields, "-"); strings.HasPrefix(number, "0:") && i > 0 && i+2 < len(fields) { // btrfs has one of its own
+		if i := slices.Index(fields, "-"); strings.HasPrefix(number, "0:") && i > 0 && i+2 < len(fields) { // btrfs uses an anonymous device number
 			var stat unix.Stat_t
 			if unix.Stat(fields[i+2], &stat) == nil && stat.Mode&unix.S_IFMT == unix.S_IFBLK {
 				number = fmt.Sprintf("%d:%d", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))
@@ -105,6 +105,6 @@ func mountedOf(disk string) (places []string) {
 			places = append(places, strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`).Replace(fields[4]))
 		}
 	}
-	slices.Reverse(places) // what is mounted on others first
+	slices.Reverse(places) // nested mounts first
 	return places
 }

@@ -16,17 +16,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Sender answers a Client on the machine that is copied.
+// P2VServer runs on the machine being copied and serves the requests of a P2VClient.
 type Sender struct {
 	frozen []*os.File
 	thaw   *time.Timer
 	mu     sync.Mutex
 }
 
-// frozenBound is how long file systems stand still at most, whatever becomes of the Client.
+// freezeTimeout is the longest time that file systems stay frozen, whatever happens to the client.
 const frozenBound = 30 * time.Minute
 
-// Serve answers until the connection ends.
+// Serve handles requests until the connection closes, and then thaws any frozen file systems.
 func (s *Sender) Serve(in io.Reader, out io.Writer) error {
 	defer s.release()
 	r, w := bufio.NewReaderSize(in, 1<<20), bufio.NewWriterSize(out, 1<<20)
@@ -60,7 +60,7 @@ func (s *Sender) Serve(in io.Reader, out io.Writer) error {
 	}
 }
 
-// freeze has the file systems on a disk write all that they hold back, and then nothing.
+// freeze flushes the file systems on a disk and blocks further writes to them.
 func (s *Sender) freeze(disk string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -74,9 +74,9 @@ func (s *Sender) freeze(disk string) error {
 			return err
 		}
 		if err := unix.IoctlSetInt(int(dir.Fd()), fifreeze, 0); err != nil {
-			_ = unix.Syncfs(int(dir.Fd())) // what it holds back is written, at least
+			_ = unix.Syncfs(int(dir.Fd())) // at least flush dirty data
 			dir.Close()
-			if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EBUSY) { // it cannot, or somebody has done so
+			if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EBUSY) { // unsupported, or already frozen
 				continue
 			}
 			return fmt.Errorf("have %s stand still: %w", place, err)
@@ -86,13 +86,13 @@ func (s *Sender) freeze(disk string) error {
 	return nil
 }
 
-// Of linux/fs.h.
+// Ioctl numbers from linux/fs.h.
 const (
 	fifreeze = 0xc0045877
 	fithaw   = 0xc0045878
 )
 
-// release lets them go on.
+// thawAll thaws the frozen file systems.
 func (s *Sender) release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,14 +100,14 @@ func (s *Sender) release() {
 		s.thaw.Stop()
 	}
 	for _, dir := range s.frozen {
-		_ = unix.IoctlSetInt(int(dir.Fd()), fithaw, 0) // whoever did it before has done no harm
+		_ = unix.IoctlSetInt(int(dir.Fd()), fithaw, 0) // harmless if already thawed
 		dir.Close()
 	}
 	s.frozen = nil
 }
 
-// source is a disk as it is on the medium: what is in the kernel's cache of it may be older than
-// what a file system has written.
+// directDisk is a disk opened with O_DIRECT, because the block device's page cache may be older
+// than what a mounted file system has written.
 type source struct {
 	file *os.File
 	size int64
@@ -122,7 +122,7 @@ func openSource(path string) (s source, err error) {
 	return s, err
 }
 
-// send sends the blocks of a disk that differ.
+// sendChangedBlocks sends the blocks of a disk that differ from the client's checksums.
 func send(r io.Reader, w io.Writer, q request) error {
 	known := make([]physicalSum, q.Sums)
 	for i := range known {
@@ -174,7 +174,7 @@ func send(r io.Reader, w io.Writer, q request) error {
 
 type worker struct {
 	disk   source
-	memory []byte // whose place in memory the medium can write to
+	memory []byte // page-aligned for O_DIRECT
 	packer *zstd.Encoder
 }
 

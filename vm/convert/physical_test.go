@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// serve has a Sender answer a Client.
+// startP2VServer returns a client that is connected to a new server by pipes.
 func serve(t *testing.T) *Client {
 	t.Helper()
 	toSender, fromClient := io.Pipe()
@@ -27,7 +27,7 @@ func serve(t *testing.T) *Client {
 	return NewClient(toClient, fromClient)
 }
 
-// TestPasses copies a disk that changes, and in the end only what has changed.
+// TestCopyPassIsIncremental checks that later passes copy only the blocks that have changed.
 func TestPasses(t *testing.T) {
 	client := serve(t)
 	path := filepath.Join(t.TempDir(), "disk")
@@ -71,7 +71,8 @@ func TestPasses(t *testing.T) {
 	}
 }
 
-// TestFreeze has a file system of its own stand still, and go on when the connection ends.
+// TestFreeze checks that a frozen file system blocks writes and is thawed when the connection
+// closes.
 func TestFreeze(t *testing.T) {
 	dir := t.TempDir()
 	out, err := exec.CommandContext(t.Context(), "sh", "-ec", `
@@ -98,7 +99,7 @@ func TestFreeze(t *testing.T) {
 			t.Fatal(err)
 		}
 		go func() { written <- os.WriteFile(filepath.Join(at, "file"), []byte("x"), 0o600) }()
-		if _, err := client.Describe(); err != nil { // it answers meanwhile
+		if _, err := client.Describe(); err != nil { // the server still responds while frozen
 			t.Error(err)
 		}
 		select {

@@ -8,13 +8,14 @@ import (
 	"io"
 )
 
-// physicalBlock is what is compared, and sent, as a whole.
+// p2vBlockSize is the unit in which disks are compared and sent.
 const physicalBlock = 1 << 20
 
-// physicalSum is that of a block.
+// blockSum is the BLAKE3 checksum of a block.
 type physicalSum [32]byte
 
-// request is what a Client wants; sums follow it.
+// p2vRequest is a request from the client. Do is the operation, and Sums is the number of block
+// checksums that follow the request.
 type request struct {
 	Do   string `json:"do"`
 	Disk string `json:"disk,omitempty"`
@@ -23,40 +24,40 @@ type request struct {
 
 const (
 	doDescribe = "describe"
-	doSend     = "send"   // what differs from the sums; without: what is not zero
+	doSend     = "send"   // blocks that differ from the checksums; without checksums, nonzero blocks
 	doFreeze   = "freeze" // the file systems on a disk
 	doThaw     = "thaw"
 )
 
-// Machine is what a machine says of itself.
+// PhysicalMachine describes the source machine of a P2V import.
 type Machine struct {
 	Name   string         `json:"name"`
-	System string         `json:"system"` // PRETTY_NAME
+	System string         `json:"system"` // PRETTY_NAME from os-release
 	CPUs   int            `json:"cpus"`
 	Memory int64          `json:"memory"`
 	UEFI   bool           `json:"uefi"`
 	Disks  []PhysicalDisk `json:"disks"`
 	NICs   []PhysicalNIC  `json:"nics"`
-	// ByPath are lines of its fstab that name a disk as it is called there only.
+	// ByPath lists the fstab lines that name a disk by a device path valid only on that machine.
 	ByPath []string `json:"by_path"`
 }
 
-// PhysicalDisk is one of a Machine's.
+// PhysicalDisk is a block device of a PhysicalMachine.
 type PhysicalDisk struct {
 	Path   string `json:"path"`
 	Size   int64  `json:"size"`
 	Name   string `json:"name"`   // model
-	Sector int    `json:"sector"` // bytes that its partitions are counted in
-	Main   bool   `json:"main"`   // it is a disk of its own, not a part or a whole made of others
+	Sector int    `json:"sector"` // logical sector size in bytes
+	Main   bool   `json:"main"`   // a writable, fixed hardware disk, not a virtual or stacked device
 }
 
-// PhysicalNIC is one of a Machine's network cards.
+// PhysicalNIC is a network interface of a PhysicalMachine.
 type PhysicalNIC struct {
 	Name string `json:"name"`
 	MAC  string `json:"mac"`
 }
 
-// mostLine bounds an answer that is text.
+// maxMessageSize limits the size of a JSON message.
 const mostLine = 1 << 20
 
 func writeJSON(w io.Writer, value any) error {
@@ -84,7 +85,7 @@ func readJSON(r io.Reader, value any) error {
 	return json.Unmarshal(text, value)
 }
 
-// answer ends what a request has brought about.
+// p2vResponse is the final message of every request.
 type answer struct {
 	Error   string   `json:"error,omitempty"`
 	Machine *Machine `json:"machine,omitempty"`
@@ -97,8 +98,8 @@ func (a answer) err() error {
 	return errors.New(a.Error)
 }
 
-// piece stands before the content of a block. Packed of 0: the block is zeroes; the whole length:
-// it is sent as it is. An offset of -1 ends them.
+// blockHeader precedes the data of a block. An EncodedLength of 0 means that the block is all
+// zeros, and one equal to Length that it is uncompressed. An Offset of -1 ends the sequence.
 type piece struct {
 	Offset         int64
 	Length, Packed uint32

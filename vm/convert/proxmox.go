@@ -12,7 +12,8 @@ var (
 	proxmoxCard = regexp.MustCompile(`^net\d+$`)
 )
 
-// parseProxmox reads a guest of Proxmox VE as it is now; its snapshots follow behind a [name].
+// parseProxmox parses the current configuration of a Proxmox VE guest. Snapshots follow it in
+// [name] sections, which are skipped.
 func parseProxmox(text []byte) (g Guest, err error) {
 	values, sections := map[string]string{}, map[string]bool{}
 	for line := range strings.Lines(string(text)) {
@@ -129,7 +130,7 @@ func parseProxmox(text []byte) (g Guest, err error) {
 	return g, nil
 }
 
-// proxmoxLeft is what stays behind, by key without its number.
+// proxmoxOmitted describes the features that are not imported, by key without its number.
 var proxmoxLeft = map[string]string{
 	"hostpci": "a device of its host", "usb": "a device of its host", "tpmstate": "a TPM, with all that is sealed by it", "audio": "a sound card",
 	"serial": "a serial port", "parallel": "a parallel port", "virtiofs": "a directory of its host", "watchdog": "a watchdog", "ivshmem": "shared memory",
@@ -137,7 +138,7 @@ var proxmoxLeft = map[string]string{
 	"cpu": "its CPU model", "vmstate": leftMemory,
 }
 
-// options reads "first,key=value,...": the first word, and the value of a key.
+// proxmoxOption parses "first,key=value,..." and returns the first item and the value of key.
 func options(text, key string) (first, value string) {
 	first, rest, _ := strings.Cut(text, ",")
 	for _, word := range append(strings.Split(rest, ","), first) {

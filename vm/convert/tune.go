@@ -9,7 +9,8 @@ import (
 //go:embed tune.sh
 var script string
 
-// Script is for root's shell in the guest. A dry one changes nothing.
+// TuneScript returns the shell script that adapts an imported Linux guest. It must run as root in
+// the guest. With dryRun it changes nothing.
 func Script(dry bool) string {
 	if dry {
 		return "dry=1\n" + script
@@ -17,14 +18,14 @@ func Script(dry bool) string {
 	return "dry=\n" + script
 }
 
-// Step is one thing that the script has seen to.
+// TuneStep is the result of one step of the tune script.
 type Step struct {
 	Name  string `json:"name"`
 	State string `json:"state"` // fine, changed, wanted (in a dry run) or failed
 	Text  string `json:"text"`
 }
 
-// Read finds the steps in what the script wrote.
+// ParseTuneOutput extracts the steps from the output of the tune script.
 func Read(said string) []Step {
 	steps := []Step{}
 	for line := range strings.Lines(said) {
@@ -36,7 +37,8 @@ func Read(said string) []Step {
 	return steps
 }
 
-// Ready says whether the guest boots from virtio disks, and finds its cards, after these steps.
+// IsVirtioReady reports whether, after these steps, the guest can boot from virtio disks and find
+// its NICs.
 func Ready(steps []Step) bool {
 	good := map[string]bool{}
 	for _, s := range steps {

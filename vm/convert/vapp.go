@@ -7,20 +7,22 @@ import (
 	"strings"
 )
 
-// ErrWhich means that a description has several guests, and the caller has not picked one of them.
+// ErrSelectGuest means that the caller must select one of the guests in a description, or has
+// selected one that does not exist.
 var ErrWhich = errors.New("pick one guest")
 
-// ovfContent is what an OVF or a vApp in it holds. OVF 0.9 and oVirt call both kinds Content.
+// ovfContent holds the guests and vApps inside an OVF or a vApp. OVF 0.9 and oVirt call both
+// Content.
 type ovfContent struct {
 	Systems     []ovfSystem `xml:"VirtualSystem"`
 	Contents    []ovfSystem `xml:"Content"`
 	Collections []ovfSystem `xml:"VirtualSystemCollection"`
 }
 
-// members are the guests of an OVF, at any depth of vApps.
+// vAppMembers collects the guests of an OVF from vApps nested to any depth.
 type members struct {
 	guests   []*ovfSystem
-	settings []ovfProperty // of the vApps
+	settings []ovfProperty // properties of the vApps
 	startup  bool          // a vApp has a start order
 }
 
@@ -38,15 +40,17 @@ func (m *members) collect(c ovfContent) {
 	}
 }
 
-// maxListed limits how many guests a message names.
+// maxListed limits how many guests or omitted features a message lists.
 const maxListed = 50
 
-// pick returns the guest with a name or ID, or the only one, and what is left out of the vApps.
+// pick returns the guest whose name or ID is selector, or the only guest if selector is empty.
+// omitted lists the parts of the vApps that are not imported.
 func (m members) pick(which string) (picked *ovfSystem, left []string, err error) {
 	if len(m.guests) == 0 {
 		return nil, nil, fmt.Errorf("%w: it has 0 guests", ErrBad)
 	}
-	// A guest goes by its name, by its ID if others share the name, else by its position.
+	// A guest is identified by its name, by its ID if the name is not unique, or else by its
+	// position.
 	count := map[string]int{}
 	for _, s := range m.guests {
 		if count[s.name()]++; s.ID != s.name() {

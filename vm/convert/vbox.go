@@ -12,10 +12,10 @@ type vboxMachine struct {
 	UUID   string `xml:"uuid,attr"`
 	Name   string `xml:"name,attr"`
 	System string `xml:"OSType,attr"`
-	// State is the file with the memory of a guest that was saved.
+	// State is the file that holds the memory of a saved guest.
 	State     string     `xml:"stateFile,attr"`
-	Snapshots []struct{} `xml:"Snapshot"` // each has the hardware of its time, which is not read
-	// OldDisks are those of VirtualBox 2.1 and before.
+	Snapshots []struct{} `xml:"Snapshot"` // each has its own hardware section, which is ignored
+	// OldDisks are the disk attachments of VirtualBox 2.1 and earlier.
 	OldDisks []struct{} `xml:"HardDiskAttachments>HardDiskAttachment"`
 
 	HardDisks []vboxMedium `xml:"MediaRegistry>HardDisks>HardDisk"`
@@ -54,7 +54,7 @@ type vboxMedium struct {
 	} `xml:"Property"`
 	UUID   string       `xml:"uuid,attr"`
 	File   string       `xml:"location,attr"`
-	Others []vboxMedium `xml:"HardDisk"` // which have what differs
+	Others []vboxMedium `xml:"HardDisk"` // differencing images
 }
 
 type vboxController struct {
@@ -150,7 +150,8 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 	return g, m.disks(&g)
 }
 
-// left lists what stays behind and is not among the items of an OVF.
+// omitted lists the features that are not imported and that the items of an OVF do not already
+// cover.
 func (m vboxMachine) left() (left []string) {
 	if t := m.Hardware.TPM.Type; t != "" && !strings.EqualFold(t, "None") {
 		left = append(left, "a TPM, with all that is sealed by it")
@@ -170,7 +171,7 @@ func (m vboxMachine) left() (left []string) {
 	return left
 }
 
-// disks gives the guest the disks of its current state.
+// addDisks adds the disks of the machine's current state to g.
 func (m vboxMachine) disks(g *Guest) error {
 	registry := vboxRegistry{}
 	registry.add(m.HardDisks, nil)
@@ -206,7 +207,7 @@ func (m vboxMachine) disks(g *Guest) error {
 	return nil
 }
 
-// vboxRegistry has the images of a guest by UUID. Each snapshot adds a differencing image.
+// vboxRegistry maps UUIDs to the images of a guest. Each snapshot adds a differencing image.
 type vboxRegistry map[string]*vboxImage
 
 type vboxImage struct {
@@ -229,7 +230,7 @@ func (r vboxRegistry) add(list []vboxMedium, parent *vboxImage) {
 	}
 }
 
-// disk returns an image with those that it is an overlay of.
+// disk returns the image with the given UUID together with its parents.
 func (r vboxRegistry) disk(g *Guest, uuid string) (d Disk, err error) {
 	top := r[strings.ToLower(uuid)]
 	if top == nil {
@@ -263,5 +264,5 @@ func vboxBus(controller string) string {
 	case "NVMe":
 		return "nvme"
 	}
-	return "scsi" // also virtio-scsi, whose driver is not that of a virtio disk
+	return "scsi" // includes virtio-scsi, which needs another driver than virtio-blk
 }

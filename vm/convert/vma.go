@@ -11,18 +11,18 @@ import (
 	"strings"
 )
 
-// ErrFormat means that a file is no such backup.
+// ErrNotVMA means that a file is not a Proxmox VE backup.
 var ErrFormat = errors.New("it is no backup of Proxmox VE")
 
-// errDamaged means that one is not whole.
+// errVMADamaged means that a backup is corrupt or truncated.
 var errDamaged = errors.New("the backup is damaged or cut off; copy it again")
 
-// Where the header has what. All numbers are big-endian, but for the lengths in the blob.
+// Layout of the VMA format. All numbers are big-endian, except the lengths in the blob buffer.
 const (
 	headerFixed = 12288
 	headerMost  = 16 << 20
 	atSum       = 32
-	atBlob      = 48 // offset, size, and the header's own size
+	atBlob      = 48 // blob offset, blob size and header size
 	atNames     = 2044
 	atConfigs   = atNames + 256*4
 	atDevices   = 4096
@@ -34,21 +34,21 @@ const (
 	cluster      = 16 * vmaBlock
 )
 
-// VmaDisk is one of a backup's.
+// VMADisk is a disk in a Proxmox VE backup.
 type VmaDisk struct {
 	Name string // such as drive-scsi0
 	Size int64
 	id   byte
 }
 
-// Backup is one that is read from its begin to its end.
+// VMAReader reads a Proxmox VE backup (VMA) sequentially.
 type Backup struct {
 	Config []byte // qemu-server.conf
 	Disks  []VmaDisk
 	in     io.Reader
 }
 
-// VmaOpen reads the header.
+// NewVMAReader reads and validates the header of a backup.
 func VmaOpen(in io.Reader) (*Backup, error) {
 	head := make([]byte, headerFixed)
 	if n, err := io.ReadFull(in, head); n < 8 || !bytes.HasPrefix(head, []byte("VMA\x00\x00\x00\x00\x01")) {
@@ -91,7 +91,8 @@ func VmaOpen(in io.Reader) (*Backup, error) {
 	return b, nil
 }
 
-// sound compares a header with the sum in it, which was made while that was zero.
+// hasValidMD5 reports whether a header matches the MD5 sum at offset at. The sum is computed with
+// that field zeroed, and the field is left zeroed.
 func sound(head []byte, at int) bool {
 	want := bytes.Clone(head[at : at+md5.Size])
 	clear(head[at : at+md5.Size])
@@ -99,8 +100,8 @@ func sound(head []byte, at int) bool {
 	return bytes.Equal(got[:], want)
 }
 
-// Restore writes the disks to those of a new guest, all zeroes. to gives them by their names; nil:
-// this one is left out. tell hears how many bytes were written.
+// Restore writes the disks of the backup to zeroed targets. targetFor returns the target for a disk
+// name, or nil to skip that disk. onProgress receives the total bytes written.
 func (b *Backup) Restore(ctx context.Context, to func(name string) io.WriterAt, tell func(bytes int64)) error {
 	type target struct {
 		io.WriterAt
@@ -109,7 +110,7 @@ func (b *Backup) Restore(ctx context.Context, to func(name string) io.WriterAt, 
 	targets, done, missing := map[byte]target{}, int64(0), int64(0)
 	for _, d := range b.Disks {
 		targets[d.id] = target{to(d.Name), d.Size}
-		missing += (d.Size + cluster - 1) / cluster // each is listed, also if it is empty
+		missing += (d.Size + cluster - 1) / cluster // every cluster is listed, even an empty one
 	}
 	head, part := make([]byte, extentHeader), make([]byte, cluster)
 	for {

@@ -10,7 +10,7 @@ import (
 	"vmctl/vm/convert/vmatest"
 )
 
-// fixed is a disk in memory that does not grow.
+// fixedDisk is an in-memory disk that does not grow.
 type fixed []byte
 
 func (f fixed) WriteAt(p []byte, off int64) (int, error) {
@@ -47,7 +47,7 @@ func TestRestore(t *testing.T) {
 			t.Errorf("cut off after %d of %d bytes: %v", cut, len(file), err)
 		}
 	}
-	for _, at := range []int{20, 5000, len(file) - 600} { // the last is in a header or data: either is no panic
+	for _, at := range []int{20, 5000, len(file) - 600} { // the last offset may hit a header or data; neither may panic
 		bad := bytes.Clone(file)
 		bad[at] ^= 0xff
 		if _, _, err := restore(bad); at < 12288 && !errors.Is(err, errDamaged) {

@@ -13,25 +13,25 @@ import (
 	"github.com/klauspost/compress/zlib"
 )
 
-// VmdkDisk is what is written.
+// SparseReader is a disk that can report where its data is.
 type VmdkDisk interface {
 	io.ReaderAt
-	// Data is the first run of bytes at or after from that may be other than zero; io.EOF if
-	// there is none.
+	// Data returns the first range at or after from that may hold nonzero bytes, or io.EOF if there
+	// is none.
 	Data(from int64) (start, end int64, err error)
 }
 
 const (
 	sector = 512
-	grain  = 64 << 10 // bytes that are compressed together
-	table  = 512      // grains of which one table says where they are
-	// begin is where the first grain is. Before it are the header and the descriptor.
+	grain  = 64 << 10 // bytes compressed as a unit
+	table  = 512      // entries in a grain table
+	// firstGrainOffset is where the grains start, after the header and the descriptor.
 	begin      = 64 << 10
 	descriptor = 20 // sectors
 	atEnd      = 1<<64 - 1
 )
 
-// Kinds of what stands between grains.
+// Marker types of a streamOptimized VMDK.
 const (
 	markEnd = iota
 	markTable
@@ -39,7 +39,7 @@ const (
 	markFooter
 )
 
-// header is that of a sparse extent, in little-endian order and without gaps.
+// vmdkHeader is the header of a sparse extent, stored little-endian without padding.
 type header struct {
 	Magic, Version, Flags           uint32
 	Capacity, Grain                 uint64
@@ -63,7 +63,7 @@ func (w *writer) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// pad fills the last sector.
+// pad writes zeros up to the next multiple of to.
 func (w *writer) pad(to int64) error {
 	if rest := w.at % to; rest != 0 {
 		_, err := w.Write(make([]byte, to-rest))
@@ -86,7 +86,8 @@ func (w *writer) mark(kind uint32, sectors uint64) error {
 	}{sectors, 0, kind})
 }
 
-// VmdkWrite writes a disk of size bytes. tell hears how far it is. written is the length of the file.
+// WriteVMDK writes a disk of size bytes as a streamOptimized VMDK, and returns the length of the
+// file. onProgress receives the disk offset reached.
 func VmdkWrite(ctx context.Context, out io.Writer, d VmdkDisk, size int64, id uint32, tell func(done int64)) (written int64, err error) {
 	if size <= 0 || size%sector != 0 {
 		return 0, fmt.Errorf("a disk of %d bytes has no whole sectors", size)
@@ -109,7 +110,7 @@ func VmdkWrite(ctx context.Context, out io.Writer, d VmdkDisk, size int64, id ui
 		if err != nil {
 			return w.at, err
 		}
-		i := max(next, start) / (table * grain) // the tables before it are empty, and are not written
+		i := max(next, start) / (table * grain) // earlier tables are empty and are not written
 		from := i * table * grain
 		next = min(from+table*grain, size)
 		places, err := writeGrains(ctx, w, d, from, next)
@@ -160,9 +161,10 @@ ddb.virtualHWVersion = "10"
 `, id&0x7fffffff|1, size/sector, min(65535, size/sector/heads/sectors), heads, sectors)
 }
 
-// writeGrains writes those of one table, and says in which sector each is; nil: there is none.
+// writeGrains writes the grains of one grain table and returns the table, which holds the sector of
+// each grain. It returns nil if there is no data.
 func writeGrains(ctx context.Context, w *writer, d VmdkDisk, from, end int64) (places []uint32, err error) {
-	const batch = 64 // grains that are in memory at a time
+	const batch = 64 // grains held in memory at a time
 	for at := from; at < end; {
 		if err := ctx.Err(); err != nil {
 			return nil, context.Cause(ctx)
@@ -181,7 +183,7 @@ func writeGrains(ctx context.Context, w *writer, d VmdkDisk, from, end int64) (p
 			return nil, err
 		}
 		for i, p := range packed {
-			if p == nil { // only zeroes
+			if p == nil { // all zeros
 				continue
 			}
 			if places == nil {
@@ -202,7 +204,7 @@ func writeGrains(ctx context.Context, w *writer, d VmdkDisk, from, end int64) (p
 	return places, nil
 }
 
-// pack reads and compresses grains, on all processors.
+// compressGrains reads and compresses the grains in [from, end) on all CPUs.
 func pack(d VmdkDisk, from, end int64) ([][]byte, error) {
 	packed := make([][]byte, (end-from+grain-1)/grain)
 	failed := make([]error, len(packed))

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// sparse is a disk with data in some places.
+// sparseDisk is a SparseReader with data in the given ranges.
 type sparse struct {
 	*bytes.Reader
 	runs [][2]int64
@@ -25,7 +25,7 @@ func (s sparse) Data(from int64) (start, end int64, err error) {
 	return 0, 0, io.EOF
 }
 
-// TestVmdkWrite has qemu-img find the same disk in what was written.
+// TestWriteVMDK checks with qemu-img that the written VMDK is valid and equal to the source disk.
 func TestVmdkWrite(t *testing.T) {
 	const mib = 1 << 20
 	dir := t.TempDir()

@@ -20,15 +20,15 @@ var (
 	vmxEscape = regexp.MustCompile(`\|[0-9A-Fa-f]{2}`)
 )
 
-// vmxLeft are the devices that stay behind, by the start of their keys.
+// vmxOmitted describes the devices that are not imported, by key prefix.
 var vmxLeft = map[string]string{
 	"vtpm": "a TPM, with all that is sealed by it", "usb": "a USB controller", "usb_xhci": "a USB controller", "sound": "a sound card", "floppy": "a floppy drive",
 	"serial": "a serial port", "parallel": "a parallel port", "pcipassthru": "a device of its host", "sharedfolder": "a shared folder",
 	"nvdimm": "persistent memory", "vwdt": "a watchdog",
 }
 
-// vmxValues reads VMware's key = "value" lines in the code page that they name. Case does not
-// matter in keys.
+// vmxValues parses VMware's key = "value" lines in the code page that the file declares. Keys are
+// case-insensitive and are returned in lower case.
 func vmxValues(data []byte) (map[string]string, error) {
 	codePage := parse.VMwareCodePage(data)
 	data, err := parse.FromCodePage(codePage, data)
@@ -106,7 +106,8 @@ func parseVMX(data []byte) (g Guest, err error) {
 			}
 		}
 	}
-	// Unless it is said, a guest was installed on the controller that VMware gives it first.
+	// Without an explicit boot order, assume that the guest was installed on VMware's default
+	// controller.
 	g.bootFrom(append(strings.Split(strings.ReplaceAll(strings.ToLower(values["bios.hddorder"]), " ", ""), ","), "scsi0:0", "nvme0:0")...)
 	if snapshots {
 		g.Left = append(g.Left, leftSnapshots)

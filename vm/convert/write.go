@@ -8,12 +8,12 @@ import (
 
 func escaped(text string) string {
 	var out stdbytes.Buffer
-	_ = xml.EscapeText(&out, []byte(text)) // a buffer takes all
+	_ = xml.EscapeText(&out, []byte(text)) // writing to a buffer cannot fail
 	return out.String()
 }
 
-// OVF describes a guest so that VMware, VirtualBox and virt-v2v take it in. lengths are those of
-// the disks' files. VMware wants the elements of an item in the order of the alphabet.
+// BuildOVF returns an OVF descriptor of g that VMware, VirtualBox and virt-v2v accept. lengths are
+// the sizes of the disk files. VMware requires the elements of an item in alphabetical order.
 func OVF(g Guest, lengths []int64) []byte {
 	var out stdbytes.Buffer
 	line := func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }
@@ -44,7 +44,7 @@ func OVF(g Guest, lengths []int64) []byte {
 	line(`    <Info>A virtual machine</Info>`)
 	line(`    <Name>%s</Name>`, escaped(g.Name))
 	if g.Windows() {
-		line(`    <OperatingSystemSection ovf:id="1" vmw:osType="windows8_64Guest">`) // one that this hardware version knows
+		line(`    <OperatingSystemSection ovf:id="1" vmw:osType="windows8_64Guest">`) // a type that this hardware version knows
 	} else {
 		line(`    <OperatingSystemSection ovf:id="102" vmw:osType="otherGuest64">`)
 	}

@@ -10,8 +10,8 @@ import (
 	"vmctl/vm/parse"
 )
 
-// decoder reads XML as other programs write it. Entities of its own are an error: they can make
-// much of little.
+// newXMLDecoder returns a decoder that honors the declared character set. Custom entities are an
+// error, which prevents entity expansion attacks.
 func decoder(data []byte) *xml.Decoder {
 	d := xml.NewDecoder(stdbytes.NewReader(data))
 	d.CharsetReader = func(charset string, in io.Reader) (io.Reader, error) {
@@ -25,7 +25,7 @@ func decoder(data []byte) *xml.Decoder {
 	return d
 }
 
-// parseXML tells by the first element which description it is.
+// parseXML selects the format by the root element.
 func parseXML(data []byte, which string) (g Guest, err error) {
 	d := decoder(data)
 	for {

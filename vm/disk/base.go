@@ -11,15 +11,15 @@ import (
 )
 
 const (
-	// patience is how many seconds a guest's read waits for whoever serves the base: years.
-	// Nobody else has the data.
+	// nbdReconnectSeconds is how long a guest's read waits for the NBD server to come back. It
+	// amounts to years, because no other source has the data.
 	patience = 1 << 28
-	// openPatience is that of a QEMU which starts.
+	// nbdOpenSeconds is how long a starting QEMU waits for the NBD server.
 	openPatience = 20
 )
 
-// Base has a new, empty qcow2 image read from an export of an NBD server what nobody has
-// written to it. The server need not be there yet.
+// SetNBDBacking makes an NBD export the backing file of a new, empty qcow2 image. The server does
+// not have to be running yet.
 func (t Tool) Base(ctx context.Context, path, socket, export string) error {
 	if _, _, err := t.run(ctx, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", exportName(socket, export), path); err != nil {
 		return fmt.Errorf("base %s on an export: %w", path, err)
@@ -28,18 +28,19 @@ func (t Tool) Base(ctx context.Context, path, socket, export string) error {
 }
 
 func exportName(socket, export string) string {
-	name, _ := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{ // of texts and numbers
+	name, _ := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{ // strings and numbers cannot fail to marshal
 		"driver": "nbd", "export": export, "reconnect-delay": patience, "open-timeout": openPatience,
 		"server": map[string]string{"type": "unix", "path": socket},
 	}})
 	return "json:" + string(name)
 }
 
-// mostZeroed is how much qemu-io takes in one command.
+// maxZeroWrite is the most bytes that one qemu-io write command may zero.
 const mostZeroed = 1 << 30
 
-// Empty has parts of a new qcow2 image be zeroes, whatever it is based on: nobody reads them from
-// there. Each is an offset and a length, in whole clusters but at the disk's end.
+// ZeroRanges marks ranges of a new qcow2 image as zero, so that they are never read from its
+// backing file. Each range is an offset and a length, and must be cluster-aligned except at the end
+// of the disk.
 func (t Tool) Empty(ctx context.Context, path string, parts [][2]int64) error {
 	file, err := json.Marshal(map[string]any{"driver": "qcow2", "backing": nil, "file": map[string]string{"driver": "file", "filename": path}})
 	if err != nil || len(parts) == 0 {
@@ -57,7 +58,7 @@ func (t Tool) Empty(ctx context.Context, path string, parts [][2]int64) error {
 	}
 	command := exec.CommandContext(ctx, program, "json:"+string(file))
 	command.Stdin = &commands
-	// Its exit status is 0 whatever comes of a command.
+	// qemu-io exits with status 0 even if a command fails.
 	if out, err := command.CombinedOutput(); err != nil || strings.Contains(strings.ReplaceAll(string(out), "qemu-io> ", ""), "failed") {
 		return fmt.Errorf("make parts of %s empty: %w: %s", path, err, out)
 	}

@@ -10,25 +10,28 @@ import (
 	"strings"
 )
 
-// A guest's QEMU can write any name into the header of its qcow2, and programs that root runs follow it.
-// So headers are read here, without opening what they name.
+// A guest's QEMU can write any filename into the header of its qcow2 image, and programs run by
+// root would follow it. This file therefore parses headers itself, without opening the files they
+// refer to.
 
-// mostBases ends a chain that leads in a circle.
+// maxBackingFiles limits the length of a backing chain, which also stops loops.
 const mostBases = 32
 
-// names are the other files of an image, as its header has them.
+// qcow2Refs holds the backing file, its format, and the external data file that a qcow2 header
+// refers to.
 type names struct{ base, baseFormat, data string }
 
-// Of a qcow2's header.
+// Layout of a qcow2 header.
 const (
 	qcow2Magic                       = "QFI\xfb"
 	atVersion, atBase, atBaseLength  = 4, 8, 16
 	atHeaderLength, headerOfVersion2 = 100, 72
 	extensionFormat, extensionData   = 0xe2792aca, 0x44415441
-	mostHeader                       = 2 << 20 // the largest cluster
+	mostHeader                       = 2 << 20 // the largest cluster size
 )
 
-// namesOf has none for a file that is no qcow2.
+// readQcow2Refs returns the files that the image at path refers to. It returns the zero value for a
+// file that is not qcow2.
 func namesOf(path string) (names, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -67,10 +70,11 @@ func parseNames(header []byte) (n names) {
 	return n
 }
 
-// ErrNames says that a disk names a file which is not its guest's.
+// ErrForbiddenReference means that a disk image refers to a file that its guest may not access.
 var ErrNames = errors.New("it names a file that the guest may not have")
 
-// Alone makes sure that a disk which vmctl has made names no file, unless that is the export of Base.
+// CheckStandalone fails if a disk created by vmctl refers to another file. The only exception is
+// the NBD export set by SetNBDBacking.
 func Alone(path, format, socket, export string) error {
 	if format == "raw" {
 		return nil
@@ -82,14 +86,16 @@ func Alone(path, format, socket, export string) error {
 	return fmt.Errorf("disk %s: %w, %.200q; if you did not write that there, its QEMU has: go back to a snapshot", path, ErrNames, n.base+n.data)
 }
 
-// Needs are the other files of a user's disk.
+// Dependencies lists the other files that a user-supplied disk needs.
 type Needs struct {
-	Bases []string // that are read
-	Data  []string // that are written
+	Bases []string // opened read-only: backing files and their data files
+	Data  []string // opened read-write: the disk's external data file
 }
 
-// NeedsOf finds them. Each is beside the disk, or a base that anybody may read, and none is among others.
-// A file that is missing ends the chain: whoever opens the disk says so.
+// ResolveDependencies walks the backing chain of disk and returns the files it needs. Each file
+// must be in the disk's directory, or be a world-readable file that is only read, and none may be
+// listed in otherDisks. A missing file ends the chain without an error; opening the disk reports it
+// later.
 func NeedsOf(disk, format string, others []string) (needs Needs, err error) {
 	for path := disk; format != "raw" && path != ""; {
 		n, err := namesOf(path)
@@ -120,7 +126,8 @@ func NeedsOf(disk, format string, others []string) (needs Needs, err error) {
 	return needs, nil
 }
 
-// allowed is the path of what an image of a disk's chain names.
+// resolveReference returns the path of the file that image, a layer of disk's backing chain, refers
+// to by name. It fails if the guest may not access that file.
 func allowed(disk, image, name string, read bool, others []string) (path string, err error) {
 	if path = name; name == "" {
 		return "", nil
@@ -130,7 +137,7 @@ func allowed(disk, image, name string, read bool, others []string) (path string,
 		return "", refuse("have it name a plain file, with `qemu-img rebase`")
 	}
 	if !filepath.IsAbs(name) {
-		path = filepath.Dir(image) + "/" + name // as it is spelled: links count before ".."
+		path = filepath.Dir(image) + "/" + name // not cleaned: symlinks resolve before ".."
 	}
 	info, err := os.Stat(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -150,7 +157,7 @@ func allowed(disk, image, name string, read bool, others []string) (path string,
 	return path, nil
 }
 
-// Beside says whether two paths are in one directory.
+// InSameDirectory reports whether two paths are in the same directory.
 func Beside(a, b string) bool {
 	dir := func(path string) os.FileInfo {
 		above, _ := filepath.Split(path)

@@ -21,7 +21,7 @@ func shell(t *testing.T, dir, script string) {
 func TestNeedsOf(t *testing.T) {
 	for _, test := range []struct {
 		made        string
-		bases, data []string // nil and nil: it is refused
+		bases, data []string // both nil: the disk is rejected
 	}{
 		{"q d/base; q -b base -F qcow2 d/mid; q -o compat=0.10 -b mid -F qcow2 d/top; chmod 600 d/*", []string{"d/mid", "d/base"}, nil},
 		{"q base; chmod 644 base; q -b ../base -F qcow2 d/top", []string{"d/../base"}, nil},
@@ -66,7 +66,8 @@ func TestAlone(t *testing.T) {
 	}
 }
 
-// TestRawIsNotProbed: a guest may write an image to the beginning of its disk.
+// TestRawIsNotProbed checks that a raw disk stays raw after a guest writes an image header to its
+// start.
 func TestRawIsNotProbed(t *testing.T) {
 	dir := t.TempDir()
 	shell(t, dir, "q disk; truncate -s 8M disk")

@@ -8,7 +8,8 @@ import (
 	"path/filepath"
 )
 
-// Content is all that a small disk has, which nobody writes meanwhile. scratch is a directory of the caller's own.
+// ReadAll returns the guest-visible contents of a small disk, which must not be written meanwhile.
+// scratch is a directory private to the caller.
 func (t Tool) Content(ctx context.Context, path, format, scratch string) ([]byte, error) {
 	if format == "raw" {
 		return os.ReadFile(path)

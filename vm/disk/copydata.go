@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CopyData copies the data of a raw image, up to size, to an empty file, and skips its holes. It
-// refuses a copy that would leave the target's file system less than 2 % free.
+// CopyData copies the first size bytes of a raw image to an empty file, skipping holes. It refuses
+// a copy that would leave less than 2% of the target file system free.
 func CopyData(ctx context.Context, from string, to *os.File, size int64, progress func(done, total int64)) error {
 	total, err := Taken(from)
 	if err != nil {

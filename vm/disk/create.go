@@ -12,30 +12,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Request is a disk to be made.
+// CreateOptions describes a disk to create.
 type Request struct {
-	Path   string // where; must not exist
+	Path   string // must not exist yet
 	Format string // raw or qcow2
-	Size   int64  // bytes, a multiple of 512; 0 takes the size of Image
+	Size   int64  // bytes, a multiple of 512; 0 means the size of Image
 
-	// Image is a guest's disk that is copied into the new one, with everything it is based on,
-	// so that the disk depends on no other file. Empty makes an empty disk. qemu-img follows the
-	// names in it: untrusted images go through package image.
+	// Image is a guest disk to copy. Its backing chain is flattened, so the new disk depends on no
+	// other file. If Image is empty, the new disk is blank. qemu-img follows the references in
+	// Image, so untrusted images must go through Inspect and Image.CopyTo instead.
 	Image       string
-	ImageFormat string // as Info found it
-	// ImageShared: others may open the image meanwhile, and write to it. Then the caller
-	// throws the disk away.
+	ImageFormat string // as reported by Info
+	// ImageShared lets other processes open and write Image during the copy. If one does, the
+	// caller must discard the new disk.
 	ImageShared bool
 
 	// Fill, if not nil, writes to the new disk before it gets its final name.
 	Fill func(ctx context.Context, path string) error
 
-	// Preallocate takes the space now instead of when the guest writes.
+	// Preallocate allocates the space now instead of when the guest writes.
 	Preallocate bool
 }
 
-// Create makes a disk: all of it, or nothing and an error. The file has mode
-// 0600 and is on stable storage when Create returns.
+// Create creates a disk atomically: on error no file is left behind. The file has mode 0600 and is
+// on stable storage when Create returns.
 func (t Tool) Create(ctx context.Context, r Request) (err error) {
 	defer func() {
 		if err != nil {
@@ -55,7 +55,7 @@ func (t Tool) Create(ctx context.Context, r Request) (err error) {
 	if err != nil {
 		return err
 	}
-	defer os.Remove(file.Name()) // a no-op once it has been renamed
+	defer os.Remove(file.Name()) // a no-op after the rename
 	defer file.Close()
 	if r.Image != "" {
 		err = t.copyImage(ctx, r, file)
@@ -77,12 +77,12 @@ func (t Tool) Create(ctx context.Context, r Request) (err error) {
 	return SyncDirectory(filepath.Dir(r.Path))
 }
 
-// The name of a disk in the making is its own between these.
+// partialPrefix returns the start of the temporary name of a disk that is being created.
 func partPrefix(path string) string { return "." + filepath.Base(path) + "-" }
 
 const partSuffix = ".partial"
 
-// parts are the files of a disk in the making.
+// partialFiles returns the temporary files of a disk that is being created.
 func parts(path string) (list []string, err error) {
 	entries, err := os.ReadDir(filepath.Dir(path))
 	for _, entry := range entries {
@@ -93,7 +93,7 @@ func parts(path string) (list []string, err error) {
 	return list, err
 }
 
-// Made is how many bytes a disk in the making takes by now.
+// PartialBytes returns how many bytes have been allocated so far for a disk that is being created.
 func Made(path string) (bytes int64) {
 	list, _ := parts(path)
 	for _, part := range list {
@@ -105,8 +105,8 @@ func Made(path string) (bytes int64) {
 	return bytes
 }
 
-// Discard removes a disk, and what a Create that was cut off has left of it. A directory
-// that is not there has neither.
+// Remove deletes a disk and any temporary files left by an interrupted Create. A missing disk or
+// directory is not an error.
 func Discard(path string) error {
 	list, err := parts(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -178,11 +178,11 @@ func (t Tool) copyImage(ctx context.Context, r Request, file *os.File) error {
 	return t.grow(ctx, file.Name(), r.Format, r.Size, r.Preallocate)
 }
 
-// renameNew renames without ever replacing a file.
+// renameNoReplace renames a file, and returns errExists if the new name is taken.
 func renameNew(from, to string) error {
 	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) {
-		// Not every file system knows the flag. A link fails likewise.
+		// Not every file system supports RENAME_NOREPLACE. Linking also fails if the name is taken.
 		err = os.Link(from, to)
 	}
 	if errors.Is(err, os.ErrExist) {
@@ -191,7 +191,7 @@ func renameNew(from, to string) error {
 	return err
 }
 
-// SyncDirectory makes the names in a directory durable.
+// SyncDirectory fsyncs a directory, making its entries durable.
 func SyncDirectory(path string) error {
 	dir, err := os.Open(path)
 	if err != nil {

@@ -6,10 +6,9 @@ import (
 	"fmt"
 )
 
-// Data is about how many bytes a sparse copy of an image takes, with what the image is
-// based on.
+// Measure estimates how many bytes a sparse copy of an image takes, including its backing files.
 func (t Tool) Data(ctx context.Context, path string, info Info) (int64, error) {
-	// A copy as qcow2 is measured: for a raw one the answer is all of its size.
+	// Measure a qcow2 copy, because for a raw copy qemu-img reports the full virtual size.
 	output, _, err := t.run(ctx, "measure", "-U", "--output=json", "-f", info.Format, "-O", "qcow2", "file:"+path)
 	if err != nil {
 		return 0, fmt.Errorf("measure %s: %w", path, err)
@@ -20,7 +19,7 @@ func (t Tool) Data(ctx context.Context, path string, info Info) (int64, error) {
 	if err := json.Unmarshal(output, &found); err != nil {
 		return 0, fmt.Errorf("measure %s: qemu-img said something unexpected: %w", path, err)
 	}
-	if info.Format == "vhdx" { // qemu-img does not see its holes, and nothing in it is compressed
+	if info.Format == "vhdx" { // qemu-img does not see VHDX holes, and VHDX is never compressed
 		return min(found.Required, info.ActualSize), nil
 	}
 	return found.Required, nil

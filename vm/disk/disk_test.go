@@ -31,7 +31,7 @@ func qemuImg(t *testing.T, args ...string) {
 	}
 }
 
-// only says that dir holds these files and no rest of any work.
+// assertOnlyFiles checks that dir holds exactly the named files, with no temporary files left over.
 func only(t *testing.T, dir string, names ...string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
@@ -137,8 +137,8 @@ func TestCreateFails(t *testing.T) {
 	}
 }
 
-// A copy that is cut short leaves nothing. The program hangs, as on a dead
-// network file system.
+// TestCreateCanceled checks that a canceled copy leaves no files. The fake qemu-img hangs, as it
+// would on a dead network file system.
 func TestCreateCutShort(t *testing.T) {
 	dir := t.TempDir()
 	image := filepath.Join(dir, "image")
@@ -191,8 +191,8 @@ func TestGrow(t *testing.T) {
 	}
 }
 
-// A part that is to be preallocated has its space when Grow or Reserve returns, and
-// Reserve leaves the size alone.
+// TestGrowPreallocates checks that Grow and Preallocate allocate the new space before they return,
+// and that Preallocate does not change the size.
 func TestGrowTakesSpace(t *testing.T) {
 	for _, format := range []string{"raw", "qcow2"} {
 		path := filepath.Join(t.TempDir(), "disk")
@@ -232,7 +232,7 @@ func TestGrowOfDiskInUse(t *testing.T) {
 	if err := (Tool{}).Create(t.Context(), Request{Path: path, Format: "qcow2", Size: mib}); err != nil {
 		t.Fatal(err)
 	}
-	// The lock that QEMU takes on what it writes: byte 201 of the file.
+	// Take the lock that QEMU holds on an image it writes: byte 201 of the file.
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)

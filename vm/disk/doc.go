@@ -1,48 +1,34 @@
-// Package disk makes and looks after disk image files with qemu-img: create,
-// copy from an image, inspect, check, grow, remove.
+// Package disk creates, inspects, copies, grows and downloads disk image files, mostly with
+// qemu-img. It works on paths and knows nothing about guests, specs or the layout of the state
+// directory.
 //
-// It must not know of guests, specs or directories: it gets paths.
+// # Creating disks
 //
-// Invariants:
-//   - A file under its final name is complete and on stable storage. Work in
-//     progress has a name that ends in ".partial" and is removed on failure and
-//     when the context ends.
-//   - Nothing existing is ever overwritten.
-//   - qemu-img is always told the format. It is guessed only by Info, which
-//     reads.
+// Tool operates on disks that belong to vmctl or its user. Invariants:
+//   - A file under its final name is complete and on stable storage. Work in progress has a name
+//     that ends in ".partial" and is removed on failure or cancellation.
+//   - Creating a disk never overwrites an existing file.
+//   - qemu-img is always given the format. Only Tool.Info, which just reads, probes it.
 //
-// # Image (files image*.go)
+// # Untrusted images
 //
-// This part judges files from which disks are made: is it there, is it a
-// disk image, does it stand alone, how large is the disk in it.
+// Inspect and Resolve validate the images that disks are created from. Every image is untrusted, so
+// this package parses its header instead of letting qemu-img open it. Converter then runs qemu-img
+// under a memory limit to import or export the data, and Device writes to a block device of the
+// host. Invariants:
+//   - An accepted image consists only of existing regular files on this host. Protocols, json:
+//     filenames and devices are rejected.
+//   - A downloaded image refers to no other file.
+//   - A copy opens only the files that Resolve has listed in the Source.
+//   - A Device is written only while it is open exclusively.
 //
-// Every image is untrusted, so its header is read here and not by qemu-img. The package must not
-// know of guests.
+// # Image library
 //
-// Invariants:
-//   - An accepted image consists of regular files of this host only, all of which exist. Protocols,
-//     json: names and devices are refused.
-//   - An image that was fetched from the network names no other file.
-//   - A copy reads only the files that Resolve has found.
-//
-// # Library (files library*.go)
-//
-// This part keeps images that were fetched from the network, each once for many guests.
-//
-// It must not know of guests, nor judge what an image is: package image does.
-//
-// Invariants:
-//   - A file that is called an image is whole: as long as the server said, and equal to its checksum
-//     where one is known.
-//   - What a broken link, or a killed agent, has left is gone on with, if it is still of the same file.
-//   - It leaves the host's guests their room on the disk.
-//
-// # Media (files media*.go)
-//
-// This part reads disks that nobody here has made, and writes them for others: images by
-// qemu-img in bounded memory, and disks of this host.
-//
-// Invariants:
-//   - nothing is opened but what a Source names;
-//   - a Device is written to only while nobody else can use it.
+// Library caches downloaded images so that many guests can share one download. It does not validate
+// their contents; Inspect does. Invariants:
+//   - A listed image is complete: it has the length that the server announced, and matches its
+//     checksum if one is known.
+//   - A download interrupted by a broken connection or a killed agent is resumed, unless the remote
+//     file has changed.
+//   - Downloads leave a reserve of free space for the host's guests.
 package disk

@@ -9,7 +9,7 @@ import (
 // errIncomplete means that an image refers to data that the file does not have.
 var errIncomplete = errors.New("it is damaged or incomplete: copy or download it again")
 
-// isCut says whether qemu-img cannot open an image because something of it is missing.
+// isTruncatedError reports whether qemu-img failed to open an image because part of it is missing.
 func isCut(err error) bool {
 	return slices.ContainsFunc([]string{"truncated", "end of file", "No valid VHDX header", "Invalid argument"}, func(words string) bool {
 		return strings.Contains(err.Error(), words)

@@ -8,23 +8,23 @@ import (
 	"strings"
 )
 
-// errBad means that the file cannot become a disk.
+// errBadImage means that a file cannot be used to create a disk.
 var errBad = errors.New("not a usable image")
 
-// Image is a usable image.
+// Image describes a validated disk image.
 type Image struct {
 	Path   string
-	Format string // as its header has it
-	Size   int64  // bytes of the disk in it
-	Data   int64  // bytes that a sparse copy of it takes, about
-	// Chain lists its extents and backing files, nearest first, with links resolved. A copy is
-	// flat: it needs none of them.
+	Format string // from the header
+	Size   int64  // virtual size in bytes
+	Data   int64  // estimated size of a sparse copy in bytes
+	// Chain lists the image's extents and backing files, nearest first, with symlinks resolved. A
+	// copy is flattened and needs none of them.
 	Chain []string
 
 	source Source
 }
 
-// Inspect checks an image on this host, and every file that it names.
+// Inspect validates an image on this host and every file that it refers to.
 func Inspect(ctx context.Context, tool Tool, path string) (Image, error) {
 	image, err := inspect(ctx, tool, path)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, errBad) {
@@ -70,8 +70,8 @@ func realPaths(paths []string) (real []string, err error) {
 	return real, nil
 }
 
-// CopyTo creates the disk of a request with the content of the image. The zero Image leaves the
-// disk empty. The copy stops before it fills the file system.
+// CopyTo creates the disk described by r with the contents of the image. The zero Image creates a
+// blank disk. The copy fails rather than fill the file system.
 func (i Image) CopyTo(ctx context.Context, tool Tool, r Request) error {
 	if i.Path == "" {
 		return tool.Create(ctx, r)
@@ -86,12 +86,13 @@ func (i Image) CopyTo(ctx context.Context, tool Tool, r Request) error {
 	return tool.Create(ctx, r)
 }
 
-// hostFiles lets a local image name any regular file of this host, but no protocol.
+// hostFiles is a Finder that lets a local image refer to any regular file on this host, but not to
+// a protocol.
 type hostFiles struct{}
 
 func (hostFiles) Extent(of File, name string) (File, error) {
 	if !filepath.IsAbs(name) {
-		name = filepath.Dir(of.Path) + "/" + name // not cleaned: links count before ".."
+		name = filepath.Dir(of.Path) + "/" + name // not cleaned: symlinks resolve before ".."
 	}
 	return Stat(name)
 }

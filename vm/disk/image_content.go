@@ -7,8 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-// packed are files that hold an image, or took the place of one, and that anything which
-// reads images takes for a raw disk. A disk itself begins with code or with zeros.
+// nonImageSignatures identifies archives, compressed files and unsupported formats that image tools
+// would mistake for a raw disk. A real raw disk starts with boot code or zeros.
 var packed = []struct {
 	begin string
 	at    int64
@@ -19,7 +19,7 @@ var packed = []struct {
 	{"\xfd7zXZ\x00", 0, "packed with xz", "unpack it with unxz"},
 	{"\x28\xb5\x2f\xfd", 0, "packed with zstd", "unpack it with unzstd"},
 	{"\x04\x22\x4d\x18", 0, "packed with lz4", "unpack it with unlz4"},
-	{"\x02\x21\x4c\x18", 0, "packed with lz4", "unpack it with unlz4"}, // as kernels and their initrds are
+	{"\x02\x21\x4c\x18", 0, "packed with lz4", "unpack it with unlz4"}, // legacy format of kernels and initrds
 	{"\x89LZO\x00", 0, "packed with lzop", "unpack it with lzop -d"},
 	{"VMA\x00", 0, "a backup of Proxmox VE", "bring its guest here with \"vmctl import\""},
 	{"BZh", 0, "packed with bzip2", "unpack it with bunzip2"},
@@ -34,14 +34,14 @@ var packed = []struct {
 
 const convertIt = `convert it with "qemu-img convert -O qcow2" first`
 
-// footer begins the last sector of a VHD. One of fixed size has no other sign.
+// vhdFooterMagic starts the last sector of a VHD. A fixed-size VHD has no other signature.
 const (
 	footer     = "conectix"
 	footerSize = 512
 )
 
-// isText says whether the beginning of a file is for people to read: a list of checksums,
-// or what stands in the place of a large file. Of a disk it is code, zeros or numbers.
+// isText reports whether the start of a file is human-readable text, such as a checksum list or a
+// Git LFS pointer. A disk starts with code, zeros or binary numbers.
 func isText(start []byte) bool {
 	for _, b := range start {
 		if b < ' ' && b != '\n' && b != '\r' && b != '\t' || b == 0x7f {
@@ -51,8 +51,8 @@ func isText(start []byte) bool {
 	return utf8.Valid(bytes.TrimRightFunc(start, func(r rune) bool { return r == utf8.RuneError }))
 }
 
-// checkUnwrapped refuses two kinds of image that only `vmctl import` takes: a fixed VHD, and a
-// LUKS volume, which is an encrypted image to QEMU and a raw disk to a guest.
+// rejectImportOnlyFormats rejects two kinds of image that only `vmctl import` accepts: a fixed-size
+// VHD, and a LUKS volume, which QEMU sees as an encrypted image and a guest as a raw disk.
 func checkUnwrapped(s Source) error {
 	return s.Read(func(r *io.SectionReader) error {
 		start := make([]byte, len(footer))

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestInspectRefusesPacked: what only seems to be a raw disk, because it is none of the
-// other formats, would become a disk from which nothing boots.
+// TestInspectRejectsNonImages checks that archives, compressed files and text are not mistaken for
+// raw disks, which would not boot.
 func TestInspectRefusesPacked(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)

@@ -7,8 +7,9 @@ import (
 	"slices"
 )
 
-// Existing measures a disk that a guest is to use in place. It fails only for a fetched image
-// that names other files, or an overlay of one; the guest's start reports whatever else is wrong.
+// InspectInPlace measures a disk that a guest will use in place. It fails only for a downloaded
+// image that refers to other files, or an overlay of such an image. Any other problem is reported
+// when the guest starts.
 func Existing(ctx context.Context, tool Tool, path, format string) (Image, error) {
 	image := Image{Path: path, Format: format}
 	if _, err := Stat(path); err != nil {

@@ -9,20 +9,20 @@ import (
 	"strings"
 )
 
-// header is what an untrusted image says of itself. It is read without qemu-img, which opens
-// whatever an image refers to as soon as it looks at it.
+// header holds the metadata of an untrusted image. It is parsed without qemu-img, which opens every
+// file that an image refers to as soon as it opens the image.
 type header struct {
 	format        string
 	backing       name
 	backingFormat string       // "raw" if the backing file must not be probed
-	extents       []extentLine // none if the image holds its own data
+	extents       []extentLine // empty if the image holds its own data
 	// differencing marks an overlay that refers to its parent by UUID.
 	differencing   bool
 	id, parentID   string
-	cid, parentCID string // of a VMDK; a CID changes when the disk is written
+	cid, parentCID string // VMDK content IDs, which change when the disk is written
 }
 
-// firstName returns a file that the image names, or "".
+// firstReference returns the first file that the image refers to, or "".
 func (h header) firstName() string {
 	if len(h.extents) > 0 {
 		return h.extents[0].name.decoded
@@ -30,8 +30,8 @@ func (h header) firstName() string {
 	return h.backing.decoded
 }
 
-// readHeader reads the header of an image, and refuses what cannot become a disk. A file that is
-// declared to be raw is not probed.
+// readHeader parses the header of an image and rejects files that cannot become a disk. A file that
+// is declared raw is not probed.
 func readHeader(r *io.SectionReader, declared string) (h header, err error) {
 	start := make([]byte, 512)
 	n, err := r.ReadAt(start, 0)
@@ -41,12 +41,12 @@ func readHeader(r *io.SectionReader, declared string) (h header, err error) {
 	if n == 0 {
 		return h, fmt.Errorf("%w: it is empty", errBad)
 	}
-	whole := start // zeroes behind a short file
+	whole := start // zero-padded if the file is short
 	start = start[:n]
 	switch {
 	case declared == "raw" && !isText(start):
 		return header{format: "raw"}, nil
-	case declared == "raw": // a backing file such as /etc/shadow, refused below
+	case declared == "raw": // a backing file such as /etc/shadow, rejected below
 	case bytes.HasPrefix(start, []byte("QFI\xfb")):
 		return imageQcow2Header(r, whole)
 	case bytes.HasPrefix(start, []byte("QED\x00")):
@@ -57,7 +57,7 @@ func readHeader(r *io.SectionReader, declared string) (h header, err error) {
 		return header{format: "vmdk"}, nil
 	case vmdkStart.Match(start):
 		return vmdkDescriptor(r, 0, min(r.Size(), maxDescriptor), true)
-	case bytes.HasPrefix(start, []byte("vhdxfile")): // QEMU refuses one that has a parent
+	case bytes.HasPrefix(start, []byte("vhdxfile")): // QEMU rejects a VHDX that has a parent
 		return header{format: "vhdx"}, nil
 	case binary.LittleEndian.Uint32(whole[0x40:]) == 0xbeda107f:
 		const differencing = 4
@@ -148,7 +148,7 @@ func vhdHeader(r io.ReaderAt, foot []byte) (header, error) {
 	return h, nil
 }
 
-// checkStart refuses what only seems to be a raw disk, by its first sector.
+// checkFirstSector rejects files that would be mistaken for a raw disk.
 func checkStart(start []byte) error {
 	for _, p := range packed {
 		if int64(len(start)) > p.at && bytes.HasPrefix(start[p.at:], []byte(p.begin)) {

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestInspectRefusesIncomplete: an image whose end is missing, as after a download that broke off, is told
-// from a whole one.
+// TestInspectRefusesIncomplete checks that a truncated image, as left by an interrupted download,
+// is rejected while the intact image is accepted.
 func TestInspectRefusesIncomplete(t *testing.T) {
 	dir := t.TempDir()
 	raw := dir + "/raw"

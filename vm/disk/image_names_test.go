@@ -25,7 +25,7 @@ func imageShell(t *testing.T, dir, commands string) {
 	}
 }
 
-// copyOf makes a raw disk of an image, and returns its content.
+// copyToRaw copies an image to a raw disk and returns the disk's contents.
 func copyOf(t *testing.T, image Image) ([]byte, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "disk.raw")
@@ -55,8 +55,9 @@ func sparseDescriptor(extent string) []byte {
 	return append(data, make([]byte, 2048)...)
 }
 
-// TestNamedFiles tries each way in which an image names a file. A local image works and lists
-// the file; the same image is refused once it is in the library, also through a link or an overlay.
+// TestReferencedFiles tries every way in which an image can refer to a file. A local image is
+// accepted and lists the file. The same image is rejected once it is in the library, even through a
+// symlink or an overlay.
 func TestNamedFiles(t *testing.T) {
 	host := hostDir(t)
 	for name, test := range map[string]struct{ make, reads string }{
@@ -95,7 +96,7 @@ func TestNamedFiles(t *testing.T) {
 	}
 }
 
-// TestRefusedNames covers names that not even a local image may have.
+// TestForbiddenReferences covers references that are rejected even in a local image.
 func TestRefusedNames(t *testing.T) {
 	host := hostDir(t)
 	for name, test := range map[string]struct{ make, want string }{
@@ -122,7 +123,8 @@ func TestRefusedNames(t *testing.T) {
 	}
 }
 
-// TestRawBackingIsNotProbed: a guest may have written a qcow2 header to its raw disk.
+// TestRawBackingIsNotProbed checks that a raw backing file stays raw after a guest writes a qcow2
+// header to it.
 func TestRawBackingIsNotProbed(t *testing.T) {
 	dir := hostDir(t)
 	imageShell(t, dir, "qemu-img create -q -f qcow2 -F raw -b f guest.raw; truncate -s 1M guest.raw; qemu-img create -q -f qcow2 -F raw -b guest.raw a")
@@ -135,7 +137,8 @@ func TestRawBackingIsNotProbed(t *testing.T) {
 	}
 }
 
-// TestReplacedImage: the library may fetch a new version between the check and the copy.
+// TestReplacedImage checks that a copy fails if the image was replaced after Inspect, as happens
+// when the library downloads a new version.
 func TestReplacedImage(t *testing.T) {
 	dir := hostDir(t)
 	imageShell(t, dir, "qemu-img create -q -f vmdk a 1M")
@@ -149,7 +152,8 @@ func TestReplacedImage(t *testing.T) {
 	}
 }
 
-// TestDescriptorCodePage reads a snapshot of a split disk, as VMware on Windows names them.
+// TestDescriptorCodePage reads a snapshot of a split disk whose filenames are in Windows code
+// pages, as VMware writes them.
 func TestDescriptorCodePage(t *testing.T) {
 	dir := hostDir(t)
 	imageShell(t, dir, `mv f Büro€-f001.vmdk; printf LAST >日本.vmdk; truncate -s 1M 日本.vmdk
@@ -165,7 +169,8 @@ func TestDescriptorCodePage(t *testing.T) {
 	}
 }
 
-// TestCopyKeepsTheReserve copies a small compressed image to a file system that cannot hold it.
+// TestCopyKeepsTheReserve checks that copying a small compressed image to a file system that cannot
+// hold it fails and leaves no file.
 func TestCopyKeepsTheReserve(t *testing.T) {
 	dir, small := t.TempDir(), t.TempDir()
 	if err := unix.Mount("none", small, "tmpfs", 0, "size=4m"); err != nil {

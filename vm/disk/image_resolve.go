@@ -6,26 +6,26 @@ import (
 	"io"
 )
 
-// ErrFetched means that an image from the network names another file.
+// ErrDownloadedReference means that a downloaded image refers to another file.
 var ErrFetched = errors.New("an image from the network may not name other files")
 
-// maxChain limits the length of a backing chain.
+// maxChainDepth limits the length of a backing chain.
 const maxChain = 64
 
-// Finder decides which files the names in an image lead to, and refuses those that it may not read.
+// Finder maps the filenames in an image header to files, and rejects those that may not be read.
 type Finder interface {
 	Extent(of File, name string) (File, error)
 	Backing(of File, name string) (File, error)
 }
 
-// Resolve finds every file that an image consists of by reading headers; it runs no program.
-// The format is "raw" for a file that must not be probed, because its guest may have written
-// anything. parents are the backing chain, nearest first, where a description and not the image
-// itself names it.
+// Resolve finds every file of an image by parsing headers; it runs no external program. Pass format
+// "raw" for a file that must not be probed because its guest may have written anything to it.
+// parents is the backing chain, nearest first, if a VM description rather than the image itself
+// defines it.
 func Resolve(file File, format string, parents []File, find Finder) (Source, error) {
 	source, _, err := resolve(file, format, parents, find, 0)
 	if err == nil && len(source.Extents) == 1 && source.Backing == nil {
-		if e := source.Extents[0]; e.InArchive() { // only a flat one can be
+		if e := source.Extents[0]; e.InArchive() { // only a flat extent can be in an archive
 			source = Source{File: e.File, Format: "raw"}
 			source.Offset, source.Size = e.Offset+e.Start*512, e.Sectors*512
 		}
@@ -83,7 +83,7 @@ func resolve(file File, format string, parents []File, find Finder, depth int) (
 	return s, h, err
 }
 
-// backingError is the failure of a file in a backing chain.
+// backingError wraps an error about a file in a backing chain.
 type backingError struct{ cause error }
 
 func (e *backingError) Error() string {
@@ -94,7 +94,8 @@ func (e *backingError) Unwrap() error { return e.cause }
 
 var errInArchive = fmt.Errorf("%w: it is in several files: unpack the archive first, and import the directory", errBad)
 
-// describe gives a layer of a VMDK chain extents, so that media writes a descriptor for it.
+// ensureExtents gives a layer of a VMDK chain at least one extent, so that graph.descriptor
+// generates a descriptor for it.
 func describe(s *Source) error {
 	if s.Format != "vmdk" {
 		return fmt.Errorf("%w: %s is the parent of a VMDK, and no VMDK itself", errBad, s.Path)
@@ -129,10 +130,11 @@ func extents(file File, h header, find Finder) (list []Extent, err error) {
 	return list, nil
 }
 
-// name is a file name in an image, in UTF-8 and as it is written there.
+// fileRef is a filename from an image header, both decoded to UTF-8 and as the original bytes.
 type name struct{ decoded, written string }
 
-// find tries both, because copying from Windows may or may not have converted the file's name.
+// find tries both forms of the name, because copying from Windows may or may not have converted the
+// filename.
 func (n name) find(of File, find func(File, string) (File, error)) (File, error) {
 	file, err := find(of, n.decoded)
 	if err != nil && n.written != n.decoded {

@@ -13,7 +13,7 @@ import (
 	"vmctl/vm/parse"
 )
 
-// Limits of a VMDK descriptor: its bytes, and the extents of 16 TiB in files of 2 GiB.
+// Limits of a VMDK descriptor: its size in bytes, and enough extents for 16 TiB in 2 GiB files.
 const (
 	maxDescriptor = 1 << 20
 	maxExtents    = 8192
@@ -23,18 +23,20 @@ var (
 	// vmdkExtent matches an extent line. Like QEMU it allows line breaks between the fields.
 	vmdkExtent  = regexp.MustCompile(`(?m)^[ \t]*(?:RW|RDONLY|NOACCESS)\s+([+-]?\d{1,20})\s+(\w{1,16})(?:\s*"([^"\r\n]*)"(?:[ \t]+(\d{1,20}))?)?`)
 	vmdkSetting = regexp.MustCompile(`(?m)^[ \t]*(CID|parentCID|createType|parentFileNameHint|ddb\.uuid\.image|ddb\.uuid\.parent)[ \t]*=[ \t]*"?([^"\r\n]*)`)
-	// vmdkStart matches a descriptor, whose first line that is no comment is its version.
+	// vmdkStart matches the start of a descriptor: its title, or a version as the first non-comment
+	// line.
 	vmdkStart = regexp.MustCompile(`\A\x{feff}?(?:# ?Disk Descriptor ?File|(?:[ \t]*(?:#.*)?\r?\n)*version=[123]\r?\n)`)
 )
 
-// extentLine is an extent as a descriptor names it.
+// extentLine is one extent line of a descriptor.
 type extentLine struct {
 	name           name
 	kind           string
 	sectors, start int64
 }
 
-// vmdkHeader reads a sparse VMDK. One without a capacity is only a descriptor that names files.
+// parseVMDKHeader parses a sparse VMDK. A file without a capacity is only a descriptor that refers
+// to other files.
 func vmdkHeader(r io.ReaderAt, start []byte) (h header, err error) {
 	capacity := binary.LittleEndian.Uint64(start[12:])
 	at, length := binary.LittleEndian.Uint64(start[28:]), binary.LittleEndian.Uint64(start[36:])
@@ -51,8 +53,8 @@ func vmdkHeader(r io.ReaderAt, start []byte) (h header, err error) {
 	return vmdkDescriptor(r, int64(at)*512, int64(length)*512, capacity == 0)
 }
 
-// vmdkDescriptor reads a descriptor. Its extents count only if the data is external; a sparse
-// file names itself there.
+// parseVMDKDescriptor parses a descriptor. The extent lines are used only if the data is external;
+// a sparse file lists itself there.
 func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, err error) {
 	data := make([]byte, length)
 	n, err := r.ReadAt(data, at)
@@ -72,7 +74,8 @@ func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, e
 		settings[string(m[1])] = string(m[2])
 	}
 	h = header{format: "vmdk", backing: decode(settings["parentFileNameHint"]), id: settings["ddb.uuid.image"]}
-	// VirtualBox links an overlay to its parent by UUID alone. An export is flat, whatever it says.
+	// VirtualBox links an overlay to its parent by UUID alone. An exported image is flat, even if
+	// it names a parent.
 	if parent := settings["ddb.uuid.parent"]; strings.Trim(parent, "0-") != "" && settings["createType"] != "streamOptimized" {
 		h.differencing, h.parentID = true, parent
 	}
@@ -93,13 +96,13 @@ func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, e
 	}
 	for _, m := range lines {
 		e := extentLine{name: decode(string(m[3])), kind: string(m[2])}
-		e.sectors, _ = strconv.ParseInt(string(m[1]), 10, 64) // saturates
+		e.sectors, _ = strconv.ParseInt(string(m[1]), 10, 64) // saturates on overflow
 		e.start, _ = strconv.ParseInt(string(m[4]), 10, 64)
 		switch e.kind {
 		case "VMFS":
 			e.kind = "FLAT"
 		case "FLAT", "SPARSE", "VMFSSPARSE", "SESPARSE":
-		default: // QEMU would skip it, and shift all data behind it
+		default: // QEMU would skip it and shift all the data after it
 			return h, fmt.Errorf("%w: it has an extent of type %s, which is no file: clone the disk to an ordinary one first", errBad, e.kind)
 		}
 		if e.name.decoded == "" || e.sectors <= 0 || e.sectors > 1<<40 || e.start > 1<<40 {
@@ -110,7 +113,7 @@ func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, e
 	return h, nil
 }
 
-// checkSparseExtent refuses an extent that is another descriptor, which QEMU would follow.
+// checkSparseExtent rejects an extent that is itself a descriptor, because QEMU would follow it.
 func checkSparseExtent(r *io.SectionReader) error {
 	start := make([]byte, 20)
 	if _, err := r.ReadAt(start, 0); err != nil {

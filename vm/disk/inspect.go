@@ -11,25 +11,26 @@ import (
 	"strings"
 )
 
-// Info is what an image file says of itself.
+// Info is the metadata of an image file, as reported by qemu-img info.
 type Info struct {
 	Format      string // as probed
 	VirtualSize int64  // bytes the guest sees
 	ActualSize  int64  // bytes on the host's file system
-	Backing     string // the file it is based on, as a full path; empty if none
+	Backing     string // full path of the backing file; empty if none
 	DataFile    string // external data file of a qcow2
 	Dirty       bool   // was not closed cleanly
-	Corrupt     bool   // QEMU marked it as damaged
+	Corrupt     bool   // QEMU marked it as corrupt
 	Encrypted   bool
 }
 
-// Info reads an image, also one that a guest has open.
+// Info probes the format of an image and returns its metadata. It also works while a guest has the
+// image open.
 func (t Tool) Info(ctx context.Context, path string) (Info, error) { return t.InfoOf(ctx, path, "") }
 
-// InfoOf is Info of a file whose format is known, as that of a guest's disk must be: the guest may
-// have written what looks like another.
+// InfoWithFormat is like Info but does not probe. Use it for guest disks, because a guest may have
+// written something that looks like another format's header.
 func (t Tool) InfoOf(ctx context.Context, path, format string) (Info, error) {
-	// "file:" keeps a name with a colon from being read as a protocol.
+	// The "file:" prefix keeps a name with a colon from being parsed as a protocol.
 	args := []string{"info", "-U", "--output=json", "file:" + path}
 	if format != "" {
 		args = append(args, "-f", format)
@@ -82,9 +83,9 @@ func parseInfo(output []byte) (Info, error) {
 	return info, nil
 }
 
-// Grow makes a disk larger, durably; preallocate takes the space of the new part
-// now. Growing to the present size does nothing; a running guest's disk is refused,
-// as QEMU itself must do that.
+// Grow enlarges a disk and syncs it. With preallocate, the added space is allocated now. Growing to
+// the current size does nothing. The disk of a running guest is refused, because only its QEMU may
+// resize it.
 func (t Tool) Grow(ctx context.Context, path, format string, size int64, preallocate bool) error {
 	if err := checkFormat(format); err != nil {
 		return fmt.Errorf("grow %s: %w", path, err)
@@ -116,9 +117,9 @@ func (t Tool) grow(ctx context.Context, path, format string, size int64, preallo
 	return err
 }
 
-// Conflict says which of the used paths is the same file as path, by whatever
-// name: links are seen through. Empty if none is. A guest must not start when
-// another one's disk conflicts with its own.
+// FindSameFile returns the entry of used that is the same file as path, following symlinks and hard
+// links, or "" if there is none. A guest must not start if one of its disks is also another guest's
+// disk.
 func Conflict(path string, used []string) (string, error) {
 	mine, err := os.Stat(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// TestLargerThanTheFileSystemTakes: a disk of a size that no file here can have
-// is refused in words, and leaves nothing. A limit of the process stands for that
-// of the file system, as the kernel answers alike for both.
+// TestExceedsMaxFileSize checks that a disk larger than the maximum file size fails with
+// ErrTooLarge and leaves no file. RLIMIT_FSIZE stands in for the file system's limit, because the
+// kernel returns the same error for both.
 func TestLargerThanTheFileSystemTakes(t *testing.T) {
 	const tib = 1 << 40
 	var before syscall.Rlimit
@@ -47,7 +47,7 @@ func TestLargerThanTheFileSystemTakes(t *testing.T) {
 	if err := (Tool{}).Grow(t.Context(), filepath.Join(dir, "disk"), "raw", 2*tib, false); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("one that grows: %v", err)
 	}
-	for size, want := range map[int64]error{tib: nil, 2 * tib: ErrTooLarge} { // QEMU's own disk: asked beforehand
+	for size, want := range map[int64]error{tib: nil, 2 * tib: ErrTooLarge} { // the check made before QEMU grows a disk
 		if err := Takes(filepath.Join(dir, "disk"), size); !errors.Is(err, want) {
 			t.Errorf("of %d bytes: %v, want %v", size, err, want)
 		}

@@ -19,39 +19,40 @@ import (
 	"time"
 )
 
-// Library is a directory of images. Safe for concurrent use by one process.
+// Library is a directory of downloaded images. It is safe for concurrent use within one process.
 type Library struct {
 	Dir    string
-	Client *http.Client // nil: that of every program
+	Client *http.Client // nil means http.DefaultClient
 
 	mu   sync.Mutex
-	busy map[string]chan struct{} // closed when an image is let go of
+	busy map[string]chan struct{} // per-image locks; closed on release
 }
 
-// Entry is an image that is here.
+// LibraryEntry describes a downloaded image.
 type Entry struct {
-	Name     string    `json:"name"` // as the server calls it
+	Name     string    `json:"name"` // filename on the server
 	URL      string    `json:"url"`
 	Path     string    `json:"path"`
-	Checksum string    `json:"checksum,omitempty"` // of the file on the server, if it was checked
+	Checksum string    `json:"checksum,omitempty"` // of the remote file, if it was verified
 	Fetched  time.Time `json:"fetched"`
-	Version  string    `json:"version,omitempty"` // the server's word for this content
-	Bytes    int64     `json:"bytes"`             // that it takes here
+	Version  string    `json:"version,omitempty"` // ETag or Last-Modified
+	Bytes    int64     `json:"bytes"`             // size of the local file
 }
 
-// ErrNone: there is no such image. ErrAsked: what was asked for cannot be fetched.
+// ErrImageNotFound means that the library has no such image. ErrInvalidRequest means that the URL
+// or checksum of a download is invalid.
 var (
 	ErrNone  = errors.New("there is no such image")
 	ErrAsked = errors.New("wrong request")
 )
 
 const (
-	entryName = ".entry.json" // no image's name begins with a dot
-	partName  = ".part"       // of what the server has
+	entryName = ".entry.json" // image names never start with a dot
+	partName  = ".part"       // the download in progress
 	partInfo  = ".part.json"
 )
 
-// libraryParse takes what can be fetched.
+// parseImageURL parses an HTTP or HTTPS URL that names a file.
 func libraryParse(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	if err != nil {
@@ -63,13 +64,13 @@ func libraryParse(text string) (*url.URL, error) {
 	return u, nil
 }
 
-// dirOf is where what comes from an address is.
+// imageDir returns the directory that holds the download of u.
 func (l *Library) dirOf(u *url.URL) string {
 	sum := sha256.Sum256([]byte(u.String()))
 	return filepath.Join(l.Dir, hex.EncodeToString(sum[:8]))
 }
 
-// hold waits until nobody else works on an image.
+// lockImage waits for exclusive access to the image in dir.
 func (l *Library) hold(ctx context.Context, dir string) (release func(), err error) {
 	for {
 		l.mu.Lock()
@@ -124,7 +125,7 @@ func writeJSON(path string, value any) error {
 	return os.Rename(path+".new", path)
 }
 
-// List has the images that are here, by name.
+// List returns the downloaded images, sorted by name.
 func (l *Library) List() (list []Entry, err error) {
 	dirs, err := os.ReadDir(l.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -139,7 +140,8 @@ func (l *Library) List() (list []Entry, err error) {
 	return list, err
 }
 
-// Remove deletes the images of that name or address, and what there is of one that never was whole.
+// Remove deletes the images with the given name or URL. Given a URL, it also deletes an incomplete
+// download.
 func (l *Library) Remove(ctx context.Context, name string) error {
 	list, err := l.List()
 	if err != nil {
@@ -173,19 +175,19 @@ func (l *Library) Remove(ctx context.Context, name string) error {
 	return nil
 }
 
-// spared is what is left to guests, if it is not more than a twentieth of the file system.
+// libraryReserve is the free space that downloads leave to guests, capped at 5% of the file system.
 const spared = 5 << 30
 
-// room is how many bytes may be written to a directory.
+// spaceAboveReserve returns how many bytes the library may still write to dir.
 func room(dir string) (int64, error) {
 	free, total, err := Space(dir)
 	return free - min(spared, total/20), err
 }
 
-// bounded writes no more to a file than its file system can spare.
+// reserveWriter is a file whose writes fail rather than use up the free space reserve.
 type bounded struct {
 	*os.File
-	left int64 // before the first write
+	left int64 // bytes available before the first write
 }
 
 func newBounded(file *os.File) (*bounded, error) {

@@ -15,33 +15,33 @@ import (
 	"time"
 )
 
-// Progress is how far a fetch is. Total is 0 if the server does not say.
+// FetchProgress reports the bytes downloaded so far. Total is 0 if the server sends no length.
 type Progress struct{ Done, Total int64 }
 
-// Bounds of a fetch: how often it goes on after a break without a byte between, and how long the
-// server may be silent.
+// Limits of a download. maxFetchAttempts counts consecutive attempts that receive no data, and
+// fetchIdleTimeout is how long the server may stay silent.
 const (
 	tries           = 6
 	libraryPatience = time.Minute
 	firstPause      = 500 * time.Millisecond
 	tellEvery       = 250 * time.Millisecond
-	longestList     = 4 << 20 // bytes of a list of checksums
+	longestList     = 4 << 20 // bytes
 )
 
-// errFinal is an error that another try does not mend.
+// permanentError wraps an error that retrying will not fix.
 type errFinal struct{ error }
 
 func (e errFinal) Unwrap() error { return e.error }
 
-// part is what is known of a download that is not whole.
+// downloadState is stored next to an incomplete download so that it can be resumed.
 type part struct {
 	Version string `json:"version"`
 	Total   int64  `json:"total"`
 }
 
-// Fetch gives the image at an address, which is fetched unless it is here and has not changed
-// there. checksum is that of the file on the server; empty: the one that is published beside it, if
-// there is one. What is packed is unpacked.
+// Fetch returns the image at a URL, downloading it unless the cached copy is current. checksum is
+// that of the remote file; if it is empty, Fetch uses a checksum published next to the file, if
+// any. Compressed images are decompressed.
 func (l *Library) Fetch(ctx context.Context, from, checksum string, tell func(Progress)) (Entry, error) {
 	u, err := libraryParse(from)
 	if err != nil {
@@ -71,7 +71,7 @@ func (l *Library) fetch(ctx context.Context, u *url.URL, checksum string, tell f
 	}
 	version, reached := l.ask(ctx, u)
 	if none == nil && checksum == "" && (!reached || version != "" && version == kept.Version) {
-		return kept, nil // an unreachable server says nothing against it
+		return kept, nil // use the cached copy if the server is unreachable
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return e, err
@@ -109,7 +109,7 @@ func (l *Library) fetch(ctx context.Context, u *url.URL, checksum string, tell f
 		}
 	}
 	if err := wanted.check(file); err != nil {
-		return e, errors.Join(err, os.Remove(file)) // the next one begins anew
+		return e, errors.Join(err, os.Remove(file)) // the next fetch starts over
 	}
 	known, _ := readPart(dir)
 	e = Entry{Name: path.Base(u.Path), URL: u.String(), Checksum: wanted.String(), Fetched: time.Now(), Version: known.Version}
@@ -148,7 +148,7 @@ func (l *Library) do(ctx context.Context, method string, u *url.URL, header http
 	if request.Header == nil {
 		request.Header = http.Header{}
 	}
-	request.Header.Set("Accept-Encoding", "identity") // the file as it is
+	request.Header.Set("Accept-Encoding", "identity") // no transfer compression
 	client := l.Client
 	if client == nil {
 		client = http.DefaultClient
@@ -156,7 +156,7 @@ func (l *Library) do(ctx context.Context, method string, u *url.URL, header http
 	return client.Do(request)
 }
 
-// versionOf is the server's word for the content of an answer; empty: it has none that holds.
+// contentVersion returns the strong ETag of a response, or else its Last-Modified header, or "".
 func versionOf(r *http.Response) string {
 	if tag := r.Header.Get("ETag"); tag != "" && tag[0] == '"' {
 		return tag
@@ -164,7 +164,7 @@ func versionOf(r *http.Response) string {
 	return r.Header.Get("Last-Modified")
 }
 
-// ask says which version the server has.
+// remoteVersion returns the version of the file on the server, using a HEAD request.
 func (l *Library) ask(ctx context.Context, u *url.URL) (version string, reached bool) {
 	ctx, cancel := context.WithTimeout(ctx, libraryPatience/4)
 	defer cancel()
@@ -179,7 +179,7 @@ func (l *Library) ask(ctx context.Context, u *url.URL) (version string, reached 
 	return versionOf(answer), true
 }
 
-// download fetches what is missing, once.
+// download makes one attempt to fetch the rest of the file.
 func (l *Library) download(ctx context.Context, u *url.URL, dir string, tell func(Progress)) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -238,7 +238,7 @@ func (l *Library) download(ctx context.Context, u *url.URL, dir string, tell fun
 		if n > 0 {
 			silent.Reset(libraryPatience)
 			if _, err := out.Write(buffer[:n]); err != nil {
-				return errFinal{errors.Join(err, file.Truncate(0))} // the guests get the space back
+				return errFinal{errors.Join(err, file.Truncate(0))} // return the space to the guests
 			}
 			if have += int64(n); time.Since(told) > tellEvery {
 				told = time.Now()

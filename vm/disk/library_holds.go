@@ -5,8 +5,9 @@ import (
 	"path/filepath"
 )
 
-// Holds reports whether a file came from the network, by whatever path or link it is named.
-// It goes by the library's records beside the file, which move with the state directory.
+// IsDownloaded reports whether a file was downloaded by a Library, whichever path or symlink names
+// it. It looks for the library's metadata files next to the file, which move with the state
+// directory.
 func Holds(path string) bool {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestUnpackingStops: a small download that unpacks to more than fits fails, and leaves nothing.
+// TestUnpackStopsAtReserve checks that a small download that decompresses to more than fits fails
+// and leaves no files.
 func TestUnpackingStops(t *testing.T) {
 	small := t.TempDir()
 	if err := unix.Mount("none", small, "tmpfs", 0, "size=2m"); err != nil {

@@ -17,7 +17,7 @@ import (
 	"vmctl/vm/parse"
 )
 
-// checksum is what a file must have; none: sum is empty.
+// checksum is the expected digest of a file. The zero value means that none is known.
 type checksum struct {
 	kind string // sha256 or sha512
 	sum  string
@@ -30,7 +30,7 @@ func (c checksum) String() string {
 	return c.kind + ":" + c.sum
 }
 
-// parseSum reads sha256:HEX, sha512:HEX, or HEX alone.
+// parseChecksum parses sha256:HEX, sha512:HEX, or a bare HEX.
 func parseSum(text string) (c checksum, err error) {
 	if text == "" {
 		return c, nil
@@ -47,7 +47,7 @@ func parseSum(text string) (c checksum, err error) {
 	return checksum{is, sum}, nil
 }
 
-// check compares a file with it.
+// verify compares the file at path with the checksum. The zero checksum matches any file.
 func (c checksum) check(path string) error {
 	if c.sum == "" {
 		return nil
@@ -70,7 +70,7 @@ func (c checksum) check(path string) error {
 	return nil
 }
 
-// published is the checksum that the server has of a file, in one of the lists that stand beside it.
+// publishedChecksum looks up the file's checksum in the checksum lists next to it on the server.
 func (l *Library) published(ctx context.Context, u *url.URL) (c checksum, err error) {
 	name := path.Base(u.Path)
 	for _, list := range []string{"SHA512SUMS", "SHA256SUMS", name + ".sha256", name + ".sha512", "CHECKSUM"} {
@@ -87,7 +87,7 @@ func (l *Library) published(ctx context.Context, u *url.URL) (c checksum, err er
 	return c, nil
 }
 
-// read is a small file of the server; empty: it has none.
+// fetchText returns a small text file from the server, or "" if the server does not have it.
 func (l *Library) read(ctx context.Context, u *url.URL) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, libraryPatience)
 	defer cancel()
@@ -109,8 +109,8 @@ func (l *Library) read(ctx context.Context, u *url.URL) (string, error) {
 	return string(parse.UTF8(data)), nil
 }
 
-// find reads "SUM  name", "SUM *name" and "SHA256 (name) = SUM"; a list of one file may have the
-// sum alone.
+// findChecksum returns the checksum of name in a list with lines of the form "SUM name", "SUM
+// *name" or "SHA256 (name) = SUM". A list for a single file may hold just the sum.
 func find(list, name string) (c checksum) {
 	for line := range strings.Lines(list) {
 		words := strings.Fields(line)

@@ -21,12 +21,12 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// site is a server of images, on loopback.
+// imageServer serves images over HTTP on loopback.
 type site struct {
 	*httptest.Server
 	mu     sync.Mutex
 	files  map[string][]byte
-	breaks int // bytes after which an answer breaks off; 0: none does
+	breaks int // abort each response after this many bytes; 0 means never
 	asked  []string
 }
 
@@ -54,7 +54,8 @@ func (s *site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content))
 }
 
-// put has the site have a file, and publish its checksum unless it is not to.
+// put adds a file to the server and returns its URL. If sums is set, it also publishes the
+// checksum.
 func (s *site) put(name string, content []byte, sums bool) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,7 +66,7 @@ func (s *site) put(name string, content []byte, sums bool) string {
 	return s.URL + "/d/" + name
 }
 
-// gets are the requests for a file's content since the last call.
+// gets returns the GET requests for a file since the last call.
 func (s *site) gets(name string) (list []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,8 +112,8 @@ func (l *Library) must(t *testing.T, url, checksum string, want []byte) Entry {
 	return e
 }
 
-// TestGoesOnAfterBreaks: of a link that breaks again and again nothing is fetched twice, and the
-// next guest fetches nothing.
+// TestFetchResumesAfterDisconnects checks that no byte is downloaded twice over a connection that
+// keeps breaking, and that a second fetch uses the cache.
 func TestGoesOnAfterBreaks(t *testing.T) {
 	s, l, image := newSite(t), &Library{Dir: t.TempDir()}, noise(3<<20)
 	url := s.put("a.raw", image, true)
@@ -131,7 +132,7 @@ func TestGoesOnAfterBreaks(t *testing.T) {
 		t.Errorf("what is here was asked for: %q", gets)
 	}
 	s.Close()
-	l.must(t, url, "", image) // nobody says that it has changed
+	l.must(t, url, "", image) // the server is down, so the cached copy is used
 	if list, err := l.List(); err != nil || len(list) != 1 || list[0].URL != url || list[0].Bytes != int64(len(image)) {
 		t.Errorf("kept are %+v, %v", list, err)
 	}
@@ -140,7 +141,8 @@ func TestGoesOnAfterBreaks(t *testing.T) {
 	}
 }
 
-// TestGoesOnAfterItsEnd: who is interrupted goes on there the next time, unless the file has changed.
+// TestFetchResumesAfterCancel checks that the next fetch resumes a canceled download, unless the
+// file has changed.
 func TestGoesOnAfterItsEnd(t *testing.T) {
 	for _, changes := range []bool{false, true} {
 		s, dir, image := newSite(t), t.TempDir(), noise(3<<20)
@@ -174,7 +176,7 @@ func TestOnlyWhatItShouldBe(t *testing.T) {
 	if list, _ := l.List(); len(list) != 0 {
 		t.Errorf("kept are %+v", list)
 	}
-	l.must(t, url, fmt.Sprintf("%x", sha256.Sum256(wrong)), wrong) // its user's word
+	l.must(t, url, fmt.Sprintf("%x", sha256.Sum256(wrong)), wrong) // an explicit checksum overrides the published one
 	s.put("b.raw", image, false)
 	if e := l.must(t, s.URL+"/d/b.raw", "", image); e.Checksum != "" {
 		t.Errorf("nothing is published, and it was compared with %s", e.Checksum)

@@ -15,7 +15,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// packings are how images are packed: what such a file begins with and ends in its name.
+// decompressors lists the supported compression formats with their magic bytes and filename
+// suffixes.
 var packings = []struct {
 	begin, end string
 	open       func(context.Context, *os.File) (io.ReadCloser, error)
@@ -31,7 +32,8 @@ var packings = []struct {
 	{"\xfd7zXZ\x00", ".xz", openXZ},
 }
 
-// unpack makes the image of what was fetched, in the same directory, and removes that.
+// unpack turns a finished download into an image in the same directory, decompressing it if needed.
+// The downloaded file is removed.
 func unpack(ctx context.Context, file, dir, name string) (path string, err error) {
 	in, err := os.Open(file)
 	if err != nil {
@@ -63,7 +65,7 @@ func unpack(ctx context.Context, file, dir, name string) (path string, err error
 	return path, os.Rename(file, path)
 }
 
-// write writes a file, whole and durable or not at all. Where it has only zeroes it takes no room.
+// writeSparseFile writes content to path atomically and durably, leaving holes for blocks of zeros.
 func write(ctx context.Context, content io.Reader, path string) (err error) {
 	file, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -87,7 +89,7 @@ func write(ctx context.Context, content io.Reader, path string) (err error) {
 			}
 		}
 		size += int64(n)
-		if err == io.EOF { // any other end is too early
+		if err == io.EOF { // any other error means truncated input
 			if err := errors.Join(file.Truncate(size), file.Sync()); err != nil {
 				return err
 			}
@@ -99,7 +101,7 @@ func write(ctx context.Context, content io.Reader, path string) (err error) {
 	}
 }
 
-// fill reads until a block is full or there is an error.
+// readBlock reads until block is full or the reader returns an error.
 func fill(from io.Reader, block []byte) (n int, err error) {
 	for n < len(block) && err == nil {
 		var more int
@@ -109,7 +111,7 @@ func fill(from io.Reader, block []byte) (n int, err error) {
 	return n, err
 }
 
-// openXZ has xz unpack a file.
+// openXZ decompresses a file with the xz program.
 func openXZ(ctx context.Context, file *os.File) (io.ReadCloser, error) {
 	program, err := exec.LookPath("xz")
 	if err != nil {
@@ -132,7 +134,8 @@ type xz struct {
 	io.ReadCloser
 	cmd  *exec.Cmd
 	said *bytes.Buffer
-	// ended is set once all output was read. Before that xz dies of the closed pipe, which is no news.
+	// drained is set once all output has been read. If the pipe is closed earlier, xz dies of
+	// SIGPIPE, which is not worth reporting.
 	ended bool
 }
 
@@ -143,7 +146,7 @@ func (x *xz) Read(p []byte) (int, error) {
 }
 
 func (x *xz) Close() error {
-	_ = x.ReadCloser.Close() // else xz would wait forever to write what nobody reads
+	_ = x.ReadCloser.Close() // or xz would block forever on unread output
 	if err := x.cmd.Wait(); err != nil && x.ended {
 		return fmt.Errorf("xz: %w: %s", err, strings.TrimSpace(x.said.String()))
 	}

@@ -8,7 +8,8 @@ import (
 	"testing/iotest"
 )
 
-// TestEndsInZeroes, as every tar does.
+// TestWriteSparseFileKeepsTrailingZeros checks that a file that ends in zeros, as every tar archive
+// does, keeps its length.
 func TestEndsInZeroes(t *testing.T) {
 	path, content := filepath.Join(t.TempDir(), "image"), append([]byte{1}, make([]byte, 100<<10)...)
 	if err := write(t.Context(), iotest.DataErrReader(bytes.NewReader(content)), path); err != nil {

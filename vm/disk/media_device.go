@@ -21,21 +21,21 @@ var (
 	mediaErrInUse = errors.New("it is in use")
 )
 
-// mediaBlanks are how the kernel writes those in a path.
+// mountPathUnescaper decodes the octal escapes that the kernel uses in mount paths.
 var mediaBlanks = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`)
 
-// Device is a disk of this host.
+// Device is a block device of this host, opened exclusively for writing.
 type Device struct {
-	Path     string // as it is called in /dev
-	Name     string // vendor and model, for people
+	Path     string // path under /dev, with symlinks resolved
+	Name     string // vendor and model, for display
 	Serial   string
 	Size     int64
-	Contents []string // what is on it, a line each
+	Contents []string // partition table and file systems, one line each
 	file     *os.File
 }
 
-// OpenDevice takes a disk that nobody uses: the kernel lets nobody else mount it, swap to it or
-// build on it until it is closed.
+// OpenDevice opens an unused whole disk exclusively. Until Close, the kernel lets nobody else mount
+// it, swap to it or stack another device on it.
 func OpenDevice(ctx context.Context, path string) (d *Device, err error) {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
@@ -87,7 +87,7 @@ func OpenDevice(ctx context.Context, path string) (d *Device, err error) {
 	return d, nil
 }
 
-// partitionsOf are the names of a disk's partitions.
+// partitionNames returns the names of a disk's partitions, given its sysfs directory.
 func partitionsOf(system string) (names []string) {
 	found, _ := filepath.Glob(filepath.Join(system, "*", "partition"))
 	for _, path := range found {
@@ -97,8 +97,8 @@ func partitionsOf(system string) (names []string) {
 	return names
 }
 
-// deviceUsers says what has a disk, or a partition of it: mounts, swap, and what is built on it, as
-// md, lvm and dm do.
+// deviceUsers describes what is using a disk or its partitions: mounts, swap, and holders such as
+// md, LVM and device-mapper.
 func deviceUsers(system string) (users []string) {
 	numbers := map[string]string{}
 	for _, dir := range append([]string{"."}, partitionsOf(system)...) {
@@ -132,10 +132,10 @@ func deviceUsers(system string) (users []string) {
 	return users
 }
 
-// contentsOf says for people what is on a disk.
+// describeContents returns a human-readable summary of what is on a disk.
 func contentsOf(ctx context.Context, path, system string) (lines []string) {
 	kind := func(path string) string {
-		out, _ := exec.CommandContext(ctx, "blkid", "-p", "-o", "export", path).Output() // 2: nothing is known
+		out, _ := exec.CommandContext(ctx, "blkid", "-p", "-o", "export", path).Output() // exits with 2 if nothing is recognized
 		values := map[string]string{}
 		for line := range strings.Lines(string(out)) {
 			key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
@@ -158,19 +158,19 @@ func contentsOf(ctx context.Context, path, system string) (lines []string) {
 	return lines
 }
 
-// Close lets others have the disk, and has the kernel look for its new partitions.
+// Close asks the kernel to reread the partition table and releases the device.
 func (d *Device) Close() error {
-	_ = unix.IoctlSetInt(int(d.file.Fd()), unix.BLKRRPART, 0) // not every one can have some
+	_ = unix.IoctlSetInt(int(d.file.Fd()), unix.BLKRRPART, 0) // not every device supports partitions
 	return d.file.Close()
 }
 
 // WriteAt implements io.WriterAt.
 func (d *Device) WriteAt(p []byte, off int64) (int, error) { return d.file.WriteAt(p, off) }
 
-// Sync makes what was written durable.
+// Sync flushes the written data to stable storage.
 func (d *Device) Sync() error { return d.file.Sync() }
 
-// Zero has a part of the disk be zeroes.
+// Zero zeroes the bytes in [from, end).
 func (d *Device) Zero(from, end int64) error {
 	const step = 1 << 30
 	zeroes := []byte(nil)
@@ -192,7 +192,8 @@ func (d *Device) Zero(from, end int64) error {
 	return nil
 }
 
-// blockZero has the device do it, which writes nothing where it can say so.
+// blockZero zeroes a range with BLKZEROOUT, which transfers no data if the device can zero blocks
+// itself.
 func blockZero(file *os.File, from, length int64) error {
 	part := [2]uint64{uint64(from), uint64(length)}
 	_, _, errno := unix.Syscall(unix.SYS_IOCTL, file.Fd(), unix.BLKZEROOUT, uintptr(unsafe.Pointer(&part)))

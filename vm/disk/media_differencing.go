@@ -13,29 +13,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// VirtualBox keeps what a guest writes after a snapshot in a differencing VDI or VHD.
-// QEMU reads neither, so they are applied here to a copy of their base.
+// VirtualBox stores a guest's writes after a snapshot in a differencing VDI or VHD. QEMU can read
+// neither, so this file applies them to a copy of their base image.
 
-// differencing reports whether the top layer of s is such an image.
+// isDifferencing reports whether the top layer of s is a differencing VDI or VHD.
 func (s Source) differencing() bool {
 	return s.Backing != nil && (s.Format == "vdi" || s.Format == "vpc")
 }
 
-// run is a range of the disk that a differencing image replaces.
+// diffRange is a range of the disk that a differencing image overrides.
 type run struct {
 	to, length int64
-	from       int64 // offset in the image, or zeroed
+	from       int64 // offset in the image file, or zeroed
 }
 
 const zeroed = -1
 
-// Limits of a differencing image: the sizes of a block, and 64 TiB in blocks of 1 MiB.
+// Limits of a differencing image: the block size, and enough blocks for 64 TiB at 1 MiB each.
 const (
 	minBlock, maxBlock = 512, 256 << 20
 	maxBlocks          = 1 << 26
 )
 
-// walk calls visit for each run of a differencing image, and returns the size of its disk.
+// walkDifferencing calls visit for each range of a differencing image, and returns its virtual
+// size.
 func walk(ctx context.Context, format string, r *io.SectionReader, visit func(run) error) (size int64, err error) {
 	checked := func(one run) error {
 		if one.from != zeroed && one.from+one.length > r.Size() {
@@ -57,7 +58,7 @@ func walk(ctx context.Context, format string, r *io.SectionReader, visit func(ru
 	return size, err
 }
 
-// blockTable calls visit with each block of a disk that the table at an offset has an entry for.
+// walkBlockTable calls visit for each block that has an entry in the table at offset at.
 func blockTable(r *io.SectionReader, order binary.ByteOrder, at, entries, block, size int64, visit func(entry uint32, to, length int64) error) error {
 	if at < 0 || at > r.Size() || block < minBlock || block > maxBlock || block%512 != 0 || size <= 0 || size > entries*block || size/block > maxBlocks {
 		return errDamaged
@@ -76,7 +77,7 @@ func blockTable(r *io.SectionReader, order binary.ByteOrder, at, entries, block,
 		if value != zero {
 			allocated += length
 		}
-		if allocated > r.Size() { // blocks overlap, so a small file would make much work
+		if allocated > r.Size() { // overlapping blocks would let a small file cause a lot of work
 			return errDamaged
 		}
 		if err := visit(value, to, length); err != nil {
@@ -115,7 +116,7 @@ func walkVHD(r *io.SectionReader, visit func(run) error) (int64, error) {
 	}
 	size, table := int64(binary.BigEndian.Uint64(footer[48:])), int64(binary.BigEndian.Uint64(header[16:]))
 	entries, block := int64(binary.BigEndian.Uint32(header[28:])), int64(binary.BigEndian.Uint32(header[32:]))
-	// A block begins with a bitmap of the sectors that it has, padded to whole sectors.
+	// Each block starts with a bitmap of the sectors present in it, padded to whole sectors.
 	bitmap := make([]byte, (min(block, maxBlock)/512+4095)/4096*512)
 	has := func(at int64) bool { return bitmap[at/512/8]&(0x80>>(at/512%8)) != 0 }
 	return size, blockTable(r, binary.BigEndian, table, entries, block, size, func(entry uint32, to, length int64) error {
@@ -138,7 +139,7 @@ func walkVHD(r *io.SectionReader, visit func(run) error) (int64, error) {
 	})
 }
 
-// examineDifferencing checks a differencing image, and adds it to what its base has.
+// examineDifferencing validates a differencing image and adds its sizes to those of its base.
 func examineDifferencing(ctx context.Context, s Source, base MediaImage) (image MediaImage, err error) {
 	image.Data = base.Data
 	err = s.Read(func(r *io.SectionReader) (err error) {
@@ -158,7 +159,7 @@ func examineDifferencing(ctx context.Context, s Source, base MediaImage) (image 
 	return image, nil
 }
 
-// apply writes a differencing image over the raw copy of its base.
+// applyDifferencing writes a differencing image over the raw copy of its base at path.
 func apply(ctx context.Context, s Source, path string) (err error) {
 	target, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {

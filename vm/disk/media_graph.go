@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// File is a regular file of this host, or the part of an archive that holds one.
+// File is a regular file on this host, or a member stored at an offset in an archive.
 type File struct {
 	Path         string
 	Offset, Size int64
@@ -32,10 +32,11 @@ func Stat(path string) (File, error) {
 	return File{Path: path, Size: info.Size(), Info: info}, nil
 }
 
-// InArchive reports whether the file is only a part of the one at Path.
+// InArchive reports whether f covers only part of the file at Path.
 func (f File) InArchive() bool { return f.Offset != 0 || f.Size != f.Info.Size() }
 
-// open fails if the file was replaced or changed since Stat: its header may name other files by now.
+// open fails if the file was replaced or modified since Stat, because its header may now refer to
+// other files.
 func (f File) open() (*os.File, error) {
 	file, err := os.OpenFile(f.Path, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -68,14 +69,16 @@ type Extent struct {
 	Sectors, Start int64  // Start is the first sector in a FLAT file
 }
 
-// Source is an untrusted image with every file that it consists of. qemu-img gets all of them
-// with their formats, so it probes nothing and follows no name that it finds in an image.
+// Source is an untrusted image together with every file it consists of. qemu-img is given all the
+// files and their formats explicitly, so it probes nothing and follows no filename found in an
+// image.
 type Source struct {
 	File
 	Format string
-	// Extents hold the data of a VMDK. qemu-img reads a descriptor that is made of them, not File.
+	// Extents hold the data of a VMDK. qemu-img reads a descriptor generated from them instead of
+	// File.
 	Extents []Extent
-	// Backing is the image that this one is an overlay of, or nil.
+	// Backing is the backing image, or nil.
 	Backing *Source
 
 	window window // the part of the disk that qemu-img sees
@@ -98,11 +101,12 @@ func (s Source) Files() (paths []string) {
 	return paths
 }
 
-// graph is a Source as one run of qemu-img sees it: a json: name, and the open files it inherits.
+// graph is the block graph of a Source for one qemu-img run: a json: filename and the open files
+// that the process inherits.
 type graph struct {
 	name  string
 	files []*os.File
-	paths []string // of files, for messages
+	paths []string // paths of files, for error messages
 }
 
 func openGraph(s Source) (*graph, error) {
@@ -112,18 +116,18 @@ func openGraph(s Source) (*graph, error) {
 		g.close()
 		return nil, err
 	}
-	name, _ := json.Marshal(s.window.options(options)) // of strings and numbers
+	name, _ := json.Marshal(s.window.options(options)) // strings and numbers cannot fail to marshal
 	g.name = "json:" + string(name)
 	return g, nil
 }
 
 func (g *graph) close() {
 	for _, file := range g.files {
-		_ = file.Close() // only read
+		_ = file.Close() // opened read-only
 	}
 }
 
-// inheritedName is what qemu-img calls the file at an index of graph.files.
+// inheritedName returns the path under which qemu-img sees graph.files[i].
 func inheritedName(i int) string { return "/proc/self/fd/" + strconv.Itoa(3+i) }
 
 func (g *graph) inherit(file *os.File, path string) string {
@@ -131,10 +135,10 @@ func (g *graph) inherit(file *os.File, path string) string {
 	return inheritedName(len(g.files) - 1)
 }
 
-// explain puts the paths of the files into a message of qemu-img.
+// restorePaths replaces the /proc/self/fd names in a qemu-img message with the real paths.
 func (g *graph) explain(message string) string {
 	var pairs []string
-	for i := len(g.paths) - 1; i >= 0; i-- { // 30 before 3
+	for i := len(g.paths) - 1; i >= 0; i-- { // replace fd 30 before fd 3
 		pairs = append(pairs, inheritedName(i), g.paths[i])
 	}
 	return strings.NewReplacer(pairs...).Replace(message)
@@ -155,7 +159,7 @@ func (g *graph) options(s Source) (map[string]any, error) {
 	}
 	options := map[string]any{"driver": s.Format, "file": file}
 	switch s.Format {
-	case "vpc": // else a disk ends where its cylinders do
+	case "vpc": // otherwise the size is derived from the CHS geometry
 		options["force_size_calc"] = "current_size"
 	case "qcow2", "qed", "vmdk":
 		options["backing"] = nil
@@ -166,12 +170,12 @@ func (g *graph) options(s Source) (map[string]any, error) {
 	return options, err
 }
 
-// maxInherited keeps a VMDK of many extents within qemu-img's 1,024 file descriptors: an
-// inherited file takes two of them.
+// maxInherited keeps a VMDK with many extents within qemu-img's limit of 1,024 file descriptors.
+// Each inherited file takes two.
 const maxInherited = 100
 
-// descriptor writes a VMDK descriptor into memory. All get the same CID, which QEMU requires of
-// an overlay and its parent; package image has compared the real ones.
+// descriptor generates a VMDK descriptor in a memfd. All descriptors get the same CID, because QEMU
+// requires an overlay's parent CID to match; Resolve has already compared the real CIDs.
 func (g *graph) descriptor(extents []Extent) (*os.File, error) {
 	text := []byte("# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=1\ncreateType=\"twoGbMaxExtentSparse\"\n")
 	for _, e := range extents {

@@ -22,45 +22,48 @@ import (
 // errDamaged means that an image refers to data that the file does not have.
 var errDamaged = errors.New("it is damaged or incomplete: copy or download it again")
 
-// cannotCheck is how qemu-img check ends for formats, and kinds of them, it cannot check.
+// exitCheckUnsupported is the exit code of qemu-img check for formats and subformats that it cannot
+// check.
 const cannotCheck = 63
 
-// MediaTool is qemu-img. The zero value finds it in $PATH.
+// Converter runs qemu-img on untrusted images, with limits on its memory. The zero value finds
+// qemu-img in $PATH.
 type MediaTool struct {
-	Path string // program; empty is "qemu-img"
+	Path string // path of the program; empty means "qemu-img"
 }
 
-// MediaImage is what qemu-img finds in a Source.
+// SourceInfo holds the measured sizes of a Source.
 type MediaImage struct {
-	Size int64 // bytes of the disk in it
-	Data int64 // bytes that a sparse copy of it takes, about
+	Size int64 // virtual size in bytes
+	Data int64 // estimated size of a sparse copy in bytes
 }
 
-// Limits of qemu-img's address space: a good image needs a tenth of maxMemory, and each layer of
-// a backing chain has caches of its own.
+// Limits of qemu-img's address space. A valid image needs about a tenth of maxMemory, and each
+// layer of a backing chain has its own caches.
 const (
 	maxMemory      = 1 << 30
 	memoryPerLayer = 64 << 20
 )
 
-// Opening an image may take openTimeout. Checking and measuring it read all of its metadata, and
-// get a second more for each GiB of its disk, up to maxScan.
+// Opening an image may take openTimeout. Checking and measuring read all of its metadata, so they
+// get an extra second per GiB of virtual size, up to maxScanTime.
 const (
 	openTimeout = 30 * time.Second
 	maxScan     = 4 * time.Hour
 )
 
-// scanContext limits a look at the metadata of a disk of so many bytes.
+// scanContext returns a context with the timeout for reading the metadata of a disk of the given
+// size.
 func scanContext(ctx context.Context, size int64) (context.Context, context.CancelFunc) {
 	seconds := min(size>>30, int64(maxScan/time.Second))
 	return context.WithTimeoutCause(ctx, openTimeout+time.Duration(seconds)*time.Second, errors.New("it takes too long to look at it"))
 }
 
-// sourceArgument stands for the image among the arguments of confined.
+// sourceArgument is the placeholder for the image in the arguments of runLimited.
 const sourceArgument = "SOURCE"
 
-// confined runs qemu-img on an untrusted image, or on none, with a limit on its memory. It ends
-// with ctx.
+// runLimited runs qemu-img with a memory limit on the untrusted image s, which may be nil. The
+// process is killed when ctx is done.
 func (t MediaTool) confined(ctx context.Context, s *Source, stdout io.Writer, args ...string) (code int, err error) {
 	g, most := &graph{}, uint64(maxMemory)
 	if s != nil {
@@ -87,7 +90,7 @@ func (t MediaTool) confined(ctx context.Context, s *Source, stdout io.Writer, ar
 		return -1, fmt.Errorf("qemu-img %s: %w", args[0], err)
 	}
 	limited := unix.Prlimit(command.Process.Pid, unix.RLIMIT_AS, &unix.Rlimit{Cur: most, Max: most}, nil)
-	if errors.Is(limited, unix.ESRCH) { // it has ended
+	if errors.Is(limited, unix.ESRCH) { // the process has already exited
 		limited = nil
 	}
 	if limited != nil {
@@ -107,13 +110,13 @@ func (t MediaTool) confined(ctx context.Context, s *Source, stdout io.Writer, ar
 		code = exit.ExitCode()
 	}
 	first, _, _ := strings.Cut(strings.TrimSpace(stderr.String()), "\n")
-	if at := strings.LastIndex(first, "}': "); at >= 0 { // the name that it was given
+	if at := strings.LastIndex(first, "}': "); at >= 0 { // strip the json: filename
 		first = first[at+4:]
 	}
 	return code, fmt.Errorf("qemu-img %s: %w: %.300s", args[0], err, g.explain(strings.TrimPrefix(first, "qemu-img: ")))
 }
 
-// Examine measures an image, and checks that every layer has all the data that it refers to.
+// Examine measures an image and checks that every layer contains all the data it refers to.
 func (t MediaTool) Examine(ctx context.Context, s Source) (image MediaImage, err error) {
 	if s.differencing() {
 		if image, err = t.Examine(ctx, *s.Backing); err != nil {
@@ -147,13 +150,14 @@ func (t MediaTool) Examine(ctx context.Context, s Source) (image MediaImage, err
 		}
 		required += measured.Required
 	}
-	if s.Format == "vhdx" { // qemu-img does not see its holes
+	if s.Format == "vhdx" { // qemu-img does not see VHDX holes
 		required = min(required, image.Data)
 	}
 	return MediaImage{Size: image.Size, Data: required}, nil
 }
 
-// check checks the top layer of an image. It returns the space that the file takes as Data.
+// checkLayer checks the top layer of an image. DataSize in the result is the space allocated to the
+// file.
 func (t MediaTool) check(ctx context.Context, s Source) (image MediaImage, err error) {
 	s.Backing = nil
 	var info struct {
@@ -195,7 +199,7 @@ func (t MediaTool) check(ctx context.Context, s Source) (image MediaImage, err e
 	return MediaImage{Size: info.Size, Data: info.Taken}, err
 }
 
-// ask executes qemu-img and reads its answer, which it may also give when it fails.
+// runJSON runs qemu-img and decodes its JSON output, which qemu-img may also print when it fails.
 func (t MediaTool) ask(ctx context.Context, s Source, answer any, args ...string) (code int, err error) {
 	var out bytes.Buffer
 	code, err = t.confined(ctx, &s, &out, args...)
@@ -207,8 +211,8 @@ func (t MediaTool) ask(ctx context.Context, s Source, answer any, args ...string
 	return code, err
 }
 
-// Fill copies an image to a raw disk of its size, which has only zeroes, durably. tell hears
-// which part of it is done.
+// CopyToRaw copies an image to a zeroed raw disk of the same size and syncs it. onProgress receives
+// the fraction completed.
 func (t MediaTool) Fill(ctx context.Context, s Source, path string, tell func(part float64)) (err error) {
 	if !s.differencing() {
 		err = t.Convert(ctx, s, path, "raw", tell)
@@ -221,18 +225,18 @@ func (t MediaTool) Fill(ctx context.Context, s Source, path string, tell func(pa
 	return Sync(path)
 }
 
-// Convert copies an image that QEMU can read to an empty disk that is large enough. It stops before
-// the file system is full, whatever the image has claimed about its size.
+// Convert copies an image that QEMU can read to a blank disk that is large enough. It stops before
+// the file system is full, whatever size the image claims to have.
 func (t MediaTool) Convert(ctx context.Context, s Source, path, format string, tell func(part float64)) error {
 	return KeepReserve(ctx, filepath.Dir(path), func(ctx context.Context) error {
 		windows, total := s.windows(ctx)
-		if len(windows) == 1 || !utf8.ValidString(path) { // JSON cannot name such a path
+		if len(windows) == 1 || !utf8.ValidString(path) { // JSON cannot represent such a path
 			return t.convert(ctx, s, path, format, tell)
 		}
 		done := int64(0)
 		for _, s.window = range windows {
 			node := map[string]any{"driver": format, "file": map[string]string{"driver": "file", "filename": path}}
-			target, _ := json.Marshal(s.window.options(node)) // of strings and numbers
+			target, _ := json.Marshal(s.window.options(node)) // strings and numbers cannot fail to marshal
 			length := cmp.Or(s.window.length, total-done)
 			report := func(part float64) { tell((float64(done) + part*float64(length)) / float64(total)) }
 			if err := t.convert(ctx, s, "json:"+string(target), "raw", report); err != nil {
@@ -249,7 +253,7 @@ func (t MediaTool) convert(ctx context.Context, s Source, target, format string,
 	return err
 }
 
-// progress reads what qemu-img says with -p: "    (12.50/100%)", each behind a carriage return.
+// progressParser parses the output of qemu-img -p: " (12.50/100%)", separated by carriage returns.
 type progress struct {
 	tell func(part float64)
 	rest []byte
@@ -273,7 +277,8 @@ func (p *progress) Write(said []byte) (int, error) {
 	return len(said), nil
 }
 
-// Save has qemu-img write what an NBD server shows to a new image, in the place of a file.
+// CopyFromNBD writes the contents of the NBD export at socket to a new image at path, replacing any
+// existing file.
 func (t MediaTool) Save(ctx context.Context, socket, format, path string, tell func(part float64)) error {
 	name, err := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{"driver": "nbd", "server": map[string]string{"type": "unix", "path": socket}}})
 	if err != nil {

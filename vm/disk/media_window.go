@@ -11,8 +11,9 @@ import (
 	"math/bits"
 )
 
-// qemu-img reads every zero of a VHDX, and looks up every grain of a VMDK. This file finds the
-// large holes of both formats in their allocation tables, so qemu-img gets only what lies between.
+// qemu-img reads every zero of a VHDX and looks up every grain of a VMDK. This file finds the large
+// holes in the allocation tables of both formats, so that qemu-img is given only the ranges between
+// them.
 
 // window is a range of an image's disk, in bytes. A length of 0 reaches to the end of the disk,
 // so the zero window is the whole disk.
@@ -21,7 +22,7 @@ type window struct{ offset, length int64 }
 const (
 	// minGap is the smallest hole that is worth another run of qemu-img.
 	minGap = 1 << 30
-	// maxMapped is the largest disk whose tables are read here.
+	// maxMapped is the largest virtual size for which the allocation tables are read.
 	maxMapped = 64 << 40
 )
 
@@ -39,13 +40,13 @@ func (w window) options(node map[string]any) map[string]any {
 
 // allocationTable describes the top-level table of an image.
 type allocationTable struct {
-	size, unit int64 // bytes of the disk, and of the range that one entry covers
+	size, unit int64 // virtual size, and bytes covered by one entry
 	// next reads the next entry, and reports whether its range may hold data.
 	next func() (used bool, err error)
 }
 
-// windows returns ranges that together hold all data of the image, with their total length. For
-// an image that it does not understand it returns the whole disk, and leaves errors to qemu-img.
+// windows returns ranges that together hold all the data of the image, and their total length. For
+// an image that it cannot parse it returns the whole disk, leaving qemu-img to report any error.
 func (s Source) windows(ctx context.Context) (found []window, total int64) {
 	open := map[string]func(*io.SectionReader) (allocationTable, bool){"vmdk": grainDirectory, "vhdx": blockAllocationTable}[s.Format]
 	if open == nil || s.Backing != nil || len(s.Extents) > 0 {
@@ -62,7 +63,7 @@ func (s Source) windows(ctx context.Context) (found []window, total int64) {
 			if err := cmp.Or(err, ctx.Err()); err != nil {
 				return err
 			}
-			if !used && at > 0 && at+table.unit < table.size { // the first and the last range always count
+			if !used && at > 0 && at+table.unit < table.size { // the first and last ranges are always included
 				continue
 			}
 			if last := found[len(found)-1]; at-last.offset-last.length >= minGap {
@@ -83,7 +84,7 @@ func (s Source) windows(ctx context.Context) (found []window, total int64) {
 
 var little = binary.LittleEndian
 
-// bytesAt returns length bytes of an image, or nil if the image does not have them.
+// bytesAt returns length bytes at offset at, or nil if the image is too short.
 func bytesAt(r *io.SectionReader, at, length int64) []byte {
 	data := make([]byte, length)
 	if n, _ := r.ReadAt(data, at); n < len(data) {
@@ -92,7 +93,7 @@ func bytesAt(r *io.SectionReader, at, length int64) []byte {
 	return data
 }
 
-// grainDirectory opens the directory of a sparse VMDK that is a single file.
+// grainDirectory opens the grain directory of a single-file sparse VMDK.
 func grainDirectory(r *io.SectionReader) (table allocationTable, ok bool) {
 	const inFooter = 1<<64 - 1
 	header := bytesAt(r, 0, 512)
@@ -137,8 +138,8 @@ func vhdxEntry(entries []byte, count int64, guid string) uint64 {
 	return 0
 }
 
-// blockAllocationTable opens the table of a VHDX. qemu-img refuses an image whose log has not
-// been replayed, so the table in the file is current.
+// blockAllocationTable opens the BAT of a VHDX. qemu-img rejects an image whose log has not been
+// replayed, so the table in the file is current.
 func blockAllocationTable(r *io.SectionReader) (table allocationTable, ok bool) {
 	regions := bytesAt(r, 192<<10, 64<<10)
 	if regions == nil || string(regions[:4]) != "regi" {
@@ -152,7 +153,7 @@ func blockAllocationTable(r *io.SectionReader) (table allocationTable, ok bool) 
 	if tableAt <= 0 || tableAt > r.Size() || metadata == nil || string(metadata[:8]) != "metadata" {
 		return table, false
 	}
-	item := func(guid string) uint64 { // its first 8 bytes, or 0
+	item := func(guid string) uint64 { // the item's first 8 bytes, or 0
 		at := uint32(vhdxEntry(metadata[32:], int64(little.Uint16(metadata[10:])), guid))
 		if value := bytesAt(r, metadataAt+int64(at), 8); at != 0 && value != nil {
 			return little.Uint64(value)
@@ -168,14 +169,14 @@ func blockAllocationTable(r *io.SectionReader) (table allocationTable, ok bool) 
 	entries, entry := bufio.NewReader(io.NewSectionReader(r, tableAt, r.Size())), make([]byte, 8)
 	perChunk, index := sector<<23/int64(block), int64(0)
 	return allocationTable{int64(item(vhdxDiskSize)), int64(block), func() (bool, error) {
-		if index > 0 && index%perChunk == 0 { // the entry of a sector bitmap follows each chunk
+		if index > 0 && index%perChunk == 0 { // a sector bitmap entry follows each chunk
 			if _, err := entries.Discard(len(entry)); err != nil {
 				return false, err
 			}
 		}
 		index++
 		_, err := io.ReadFull(entries, entry)
-		const unmapped = 3 // the states up to this one read as zeroes
+		const unmapped = 3 // states up to this one read as zeros
 		return entry[0]&7 > unmapped, err
 	}}, true
 }

@@ -62,7 +62,8 @@ func TestConvertSkipsLargeHoles(t *testing.T) {
 	}
 }
 
-// TestDamagedTablesYieldTheWholeDisk leaves the verdict on a truncated image to qemu-img.
+// TestDamagedTablesYieldTheWholeDisk checks that a truncated image is passed whole to qemu-img,
+// which then reports the damage.
 func TestDamagedTablesYieldTheWholeDisk(t *testing.T) {
 	for _, format := range []string{"vmdk", "vhdx"} {
 		image := filepath.Join(t.TempDir(), "image")

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// Unmounted is where the file system is to be mounted that a path lies on, if /etc/fstab
-// names one and it is not there; empty: it is, or none is named.
+// MissingMount returns the mount point of a file system that path should be on according to
+// /etc/fstab, but that is not mounted. It returns "" if there is none.
 func Unmounted(path string) string {
 	named, err := os.ReadFile("/etc/fstab")
 	if err != nil {
@@ -20,7 +20,7 @@ func Unmounted(path string) string {
 	return unmounted(path, string(named), string(mounted))
 }
 
-// blanks are how both files write those in a path.
+// fstabUnescaper decodes the octal escapes that fstab and mountinfo use in paths.
 var blanks = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`)
 
 func unmounted(path, named, mounted string) (missing string) {

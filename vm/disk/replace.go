@@ -13,11 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxLinks ends a chain of symbolic links that forms a loop.
+// maxLinks limits a chain of symbolic links, which also stops loops.
 const maxLinks = 40
 
-// Target returns the file that path leads to, even if that file is missing. Replacing the
-// target instead of path keeps a user's symbolic link intact.
+// LinkTarget follows symbolic links from path and returns the final path, even if that file is
+// missing. Replacing the target instead of path keeps a user's symbolic link intact.
 func Target(path string) string {
 	for range maxLinks {
 		next, err := os.Readlink(path)
@@ -36,8 +36,8 @@ func Target(path string) string {
 	return path
 }
 
-// Fingerprint returns a text that changes when a file is written to, or "" if the file cannot
-// be examined. Unlike a Stamp, it survives renames, new hard links and changes of permissions.
+// Fingerprint returns a string that changes when a file is written, or "" if stat fails. Unlike
+// ChangeStamp, it survives renames, new hard links and permission changes.
 func Fingerprint(path string) string {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -46,7 +46,7 @@ func Fingerprint(path string) string {
 	return fmt.Sprintf("%d %d", info.Size(), info.ModTime().UnixNano())
 }
 
-// Missing reports whether path is known not to exist.
+// IsMissing reports whether path is known not to exist.
 func Missing(path string) bool {
 	_, err := os.Stat(path)
 	return errors.Is(err, os.ErrNotExist)
@@ -84,7 +84,7 @@ func Replace(staged, path string) error {
 	return SyncDirectory(filepath.Dir(path))
 }
 
-// Replaceable returns an error if no other file can take the name path.
+// CheckReplaceable fails if path is a mount point, which a rename cannot replace.
 func Replaceable(path string) error {
 	var stat unix.Statx_t
 	if unix.Statx(unix.AT_FDCWD, path, 0, 0, &stat) == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
@@ -93,8 +93,8 @@ func Replaceable(path string) error {
 	return nil
 }
 
-// CopyAccess gives the file to the owner, mode, ACL and security label of the file from, if
-// that exists.
+// CopyPermissions copies the owner, mode, ACL and SELinux label from one file to another. It does
+// nothing if from does not exist.
 func CopyAccess(from, to string) error {
 	old, err := os.Stat(from)
 	if errors.Is(err, os.ErrNotExist) {
@@ -149,7 +149,7 @@ func HasSnapshots(path, format string) bool {
 	return header != nil && binary.BigEndian.Uint32(header[atSnapshots:]) > 0
 }
 
-// Dependency returns the backing file or external data file that an image names, or "".
+// ReferencedFile returns the backing file or external data file that an image refers to, or "".
 func Dependency(path, format string) string {
 	if format == "raw" {
 		return ""
@@ -161,7 +161,7 @@ func Dependency(path, format string) string {
 	return n.data
 }
 
-// VirtualSize returns the size that a guest sees, without starting qemu-img; 0 if it is unknown.
+// VirtualSize returns the size that a guest sees, or 0 if it is unknown. It does not run qemu-img.
 func VirtualSize(path, format string) int64 {
 	if format == "raw" {
 		if info, err := os.Stat(path); err == nil {

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// A restore that was interrupted repeats its renames.
+// TestReplaceCanBeRepeated checks that Replace is idempotent, because an interrupted restore
+// repeats its renames.
 func TestReplaceCanBeRepeated(t *testing.T) {
 	dir := t.TempDir()
 	staged, path, link := filepath.Join(dir, "staged"), filepath.Join(dir, "disk"), filepath.Join(dir, "link")

@@ -10,8 +10,8 @@ import (
 // ErrReserve means that writing more would take the free space that running guests need.
 var ErrReserve = errors.New("not enough free space")
 
-// CheckReserve fails if writing so many bytes at path would leave its file system less than
-// 2 GiB, or a fiftieth of a small one.
+// CheckReserve fails if writing the given number of bytes at path would leave less than the reserve
+// free. The reserve is 2 GiB or 2% of the file system, whichever is smaller.
 func CheckReserve(path string, bytes int64) error {
 	free, total, err := Space(path)
 	if reserve := min(total/50, 2<<30); err == nil && free-bytes < reserve {
@@ -20,10 +20,11 @@ func CheckReserve(path string, bytes int64) error {
 	return err
 }
 
-// reservePoll is short enough that a fast disk writes only a small part of the reserve in between.
+// reservePollInterval is short enough that a fast disk uses up only a small part of the reserve
+// between two checks.
 const reservePoll = 10 * time.Millisecond
 
-// KeepReserve runs write, and cancels it when the file system of path is down to its reserve.
+// WithReserve runs write, and cancels it when the free space at path falls below the reserve.
 func KeepReserve(ctx context.Context, path string, write func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})

@@ -10,28 +10,28 @@ import (
 	"time"
 )
 
-// What can go wrong with an image file. Test with errors.Is.
+// Errors of operations on image files. Test for them with errors.Is.
 var (
-	// errExists: there is a file under that name; it was not touched.
+	// errExists means that the path is taken. The existing file was not touched.
 	errExists = errors.New("file exists already")
-	// errInUse: another guest or program has the image.
+	// errInUse means that another guest or program has locked the image.
 	errInUse = errors.New("disk is in use")
-	// ErrShrink: the new size is below the present one.
+	// ErrShrink means that the new size is smaller than the current size.
 	ErrShrink = errors.New("a disk only grows")
-	// ErrTooLarge: the file system does not take a file of that size, however much
-	// room it has.
+	// ErrTooLarge means that the size exceeds the file system's maximum file size, regardless of
+	// free space.
 	ErrTooLarge = errors.New("the file system cannot hold so large a file")
-	// errFormat: not a format this package handles.
+	// errFormat means that the format is neither raw nor qcow2.
 	errFormat = errors.New("unknown disk format")
 )
 
-// Tool is qemu-img. The zero value finds it in $PATH.
+// Tool runs qemu-img on trusted disks. The zero value finds qemu-img in $PATH.
 type Tool struct {
-	Path string // program; empty is "qemu-img"
+	Path string // path of the program; empty means "qemu-img"
 }
 
-// run executes qemu-img and ends it with the context. The exit code comes back
-// for commands that say something by it; any other than 0 is an error too.
+// run executes qemu-img, and kills it when ctx is done. It returns the exit code for subcommands
+// that give it a meaning; a nonzero code is also returned as an error.
 func (t Tool) run(ctx context.Context, args ...string) (output []byte, code int, err error) {
 	program := t.Path
 	if program == "" {
@@ -53,7 +53,7 @@ func (t Tool) run(ctx context.Context, args ...string) (output []byte, code int,
 	if strings.Contains(message, `Failed to get`) && strings.Contains(message, "lock") {
 		err = errInUse
 	}
-	// The second is what it makes of the same error when it creates qcow2.
+	// The second message is how qemu-img reports EFBIG when it creates a qcow2 image.
 	if strings.Contains(message, "File too large") || strings.Contains(message, "The image size is too large") {
 		err = ErrTooLarge
 	}

@@ -12,14 +12,15 @@ import (
 	"time"
 )
 
-// Show has qemu-nbd show an image that nobody writes to: read-only, on a unix socket, to
-// the first client that connects. shared: somebody may begin to write, and is not kept from it. It ends when that has left, with ctx, and with this
-// process. What ended gives is nil if it did as it should.
+// ServeNBD exports an idle image read-only on a Unix socket with qemu-nbd, to the first client that
+// connects. If shared is set, the image is not locked, so another process may start writing to it.
+// qemu-nbd exits when the client disconnects, when ctx is done, or when this process dies. The
+// exited channel then yields nil after a clean exit, and an error otherwise.
 func (t Tool) Show(ctx context.Context, path, format, socket string, shared bool) (ended <-chan error, err error) {
 	if err := checkFormat(format); err != nil {
 		return nil, fmt.Errorf("show %s: %w", path, err)
 	}
-	program := "qemu-nbd" // it is installed beside qemu-img
+	program := "qemu-nbd" // installed next to qemu-img
 	if t.Path != "" {
 		program = filepath.Join(filepath.Dir(t.Path), program)
 	}
@@ -35,7 +36,7 @@ func (t Tool) Show(ctx context.Context, path, format, socket string, shared bool
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	started, over := make(chan error), make(chan error, 1)
 	go func() {
-		// It is killed with the thread that began it.
+		// Pdeathsig fires when the thread that started the child exits, so keep that thread alive.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := command.Start()

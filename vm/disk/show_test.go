@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// TestShow: one client sees what a guest would see, and with it, or the one who asked,
-// nobody shows the disk any more.
+// TestServeNBD checks that a client reads the guest-visible contents, and that the export ends when
+// the client disconnects or the context is canceled.
 func TestShow(t *testing.T) {
 	t.Parallel()
 	dir, data := t.TempDir(), bytes.Repeat([]byte("vmctl"), 1<<18)

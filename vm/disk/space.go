@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Sync makes an image durable, its size too, also one that a guest has open: what
-// QEMU has written to the file is.
+// Sync fsyncs an image, including its size. If a guest has the image open, this covers whatever
+// QEMU has written to the file.
 func Sync(path string) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -22,8 +22,7 @@ func Sync(path string) error {
 	return nil
 }
 
-// Reserve takes the space that a raw image will need for bytes [from, to), and
-// leaves its size as it is.
+// Preallocate allocates space for bytes [from, to) of a raw image without changing its size.
 func Reserve(path string, from, to int64) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -36,9 +35,9 @@ func Reserve(path string, from, to int64) error {
 	return nil
 }
 
-// Takes is ErrTooLarge if the file system of an image takes no file of size bytes,
-// however much room it has. A file system that cannot be asked without a trace has
-// no objection.
+// CheckMaxFileSize returns ErrTooLarge if the file system of path cannot hold a file of size bytes,
+// regardless of free space. It returns nil if the file system cannot be tested with an O_TMPFILE
+// file, which leaves no trace.
 func Takes(path string, size int64) error {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
@@ -55,8 +54,8 @@ func Takes(path string, size int64) error {
 	return nil
 }
 
-// Total is how large the tmpfs of a file or directory is. One without a bound of its
-// own, and any other file system, is an error.
+// TmpfsSize returns the size of the tmpfs that path is on. It fails for an unlimited tmpfs and for
+// any other file system.
 func Total(path string) (int64, error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(path, &stat); err != nil {
@@ -68,13 +67,13 @@ func Total(path string) (int64, error) {
 	return int64(stat.Blocks) * stat.Bsize, nil
 }
 
-// Free is how many bytes are free on the file system of a file or directory.
+// FreeSpace returns the free bytes on the file system of path.
 func Free(path string) (int64, error) {
 	free, _, err := Space(path)
 	return free, err
 }
 
-// Space is how many bytes are free there, and how many there are.
+// Space returns the free and total bytes of the file system of path.
 func Space(path string) (free, total int64, err error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(path, &stat); err != nil {
@@ -83,13 +82,14 @@ func Space(path string) (free, total int64, err error) {
 	return int64(stat.Bavail) * stat.Bsize, int64(stat.Blocks) * stat.Bsize, nil
 }
 
-// Same says whether two files or directories are known to share a file system, and so its room.
+// OnSameFileSystem reports whether two paths are known to be on the same file system, and so share
+// its free space.
 func Same(one, other string) bool {
 	var a, b unix.Stat_t
 	return unix.Stat(one, &a) == nil && unix.Stat(other, &b) == nil && a.Dev == b.Dev
 }
 
-// Taken is how many bytes a disk takes on its file system.
+// AllocatedBytes returns the space that a file occupies on its file system.
 func Taken(path string) (int64, error) {
 	var stat unix.Stat_t
 	if err := unix.Stat(path, &stat); err != nil {
@@ -98,8 +98,8 @@ func Taken(path string) (int64, error) {
 	return stat.Blocks * 512, nil
 }
 
-// PerFileSystem are those of the directories that lie on a file system which none before
-// them lies on. One that is not there is left out.
+// OnePerFileSystem returns the first of dirs on each distinct file system. Missing directories are
+// skipped.
 func PerFileSystem(dirs []string) (first []string) {
 	seen := map[uint64]bool{}
 	for _, dir := range dirs {

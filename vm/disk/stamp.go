@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// settled is how long ago a file was changed last that has a stamp: file systems count time in
-// steps, and two changes in one of them look like one.
+// minStampAge is how long a file must be unchanged before it has a change stamp. File system
+// timestamps are coarse, so two changes within one tick look like one.
 const settled = 2 * time.Second
 
-// Stamp is another one after each change of a file. It is empty if that cannot be said: the file
-// was changed just now.
+// ChangeStamp returns a string that differs after every change to a file. It returns "" if that
+// cannot be guaranteed, because the file changed too recently or stat failed.
 func Stamp(path string) string { return stamp(path, time.Now()) }
 
 func stamp(path string, now time.Time) string {

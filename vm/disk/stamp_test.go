@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// TestStamp changes a file in ways that its stamp has to show.
+// TestChangeStamp checks that the stamp changes after a write, even if the modification time is
+// reset.
 func TestStamp(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	if Stamp(path) != "" {
@@ -24,7 +25,7 @@ func TestStamp(t *testing.T) {
 	if was == "" || was != stamp(path, later) {
 		t.Errorf("the stamp of a file that nobody changes is %q, then %q", was, stamp(path, later))
 	}
-	// The kernel counts time in steps: the next one may be the same.
+	// Kernel timestamps are coarse, so retry until the clock has ticked.
 	for began := time.Now(); stamp(path, later) == was; {
 		if time.Since(began) > settled {
 			t.Fatal("a file that was written, and its time set back, has the stamp that it had")

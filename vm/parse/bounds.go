@@ -7,25 +7,25 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Limits of a document. The YAML library needs some hundred bytes for each value, compares
-// every key of a mapping with every other key, and copies what an alias names. Within these
-// limits its time and memory are linear in the size of the input.
+// Limits of a document. The YAML library needs a few hundred bytes per value, compares every key of
+// a mapping with every other key, and copies the target of each alias. Within these limits its time
+// and memory are linear in the size of the input.
 const (
 	maxMarks    = 20_000       // characters that can begin a value or a comment
 	maxDepth    = 32           // levels of nesting
-	maxKeys     = 256          // of one mapping
-	maxItems    = 1024         // of one list
+	maxKeys     = 256          // per mapping
+	maxItems    = 1024         // per list
 	maxValues   = 2 * maxMarks // with aliases expanded
 	maxExpanded = 2 * MostFile // bytes, with aliases expanded
 )
 
-// Limits of an error about a document.
+// Limits of the error reported for a document.
 const (
 	maxProblems = 20
 	maxProblem  = 400 // bytes
 )
 
-// Unmarshal is yaml.Unmarshal for untrusted input: it applies the limits of Read.
+// Unmarshal is yaml.Unmarshal for untrusted input: it applies the same limits as Decode.
 func Unmarshal(data []byte, into any) error {
 	if err := CheckSize(data); err != nil {
 		return err
@@ -44,7 +44,8 @@ func Unmarshal(data []byte, into any) error {
 	return document.Decode(into)
 }
 
-// CheckSize refuses a YAML or JSON document that may hold too many values, without parsing it.
+// CheckDocumentSize rejects a YAML or JSON document that may hold too many values, without parsing
+// it.
 func CheckSize(data []byte) error {
 	if len(data) > MostFile {
 		return Problems{"the document is larger than 1 MiB"}
@@ -66,7 +67,8 @@ func CheckSize(data []byte) error {
 	return nil
 }
 
-// checkShape refuses repeated keys and whatever exceeds the limits once aliases are expanded.
+// checkShape rejects duplicate keys, and documents that exceed the limits once aliases are
+// expanded.
 func checkShape(document *yaml.Node) error {
 	values, size := 0, 0
 	var check func(node *yaml.Node, depth int) error
@@ -132,7 +134,7 @@ func (p Problems) shortened() Problems {
 	return short
 }
 
-// Shorten cuts the middle out of a message that is longer than limit bytes. Both ends stay,
+// Shorten removes the middle of a message that is longer than limit bytes. It keeps both ends,
 // because a message names its subject first and its reason last.
 func Shorten(message string, limit int) string {
 	const gap = " [...] "

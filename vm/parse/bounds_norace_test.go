@@ -25,8 +25,9 @@ func allocated(do func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// TestCostlyDocuments wants a short refusal that allocates little, whatever the shape of a document.
-// The race detector makes sync.Pool drop items, which multiplies the allocations.
+// TestCostlyDocuments checks that pathological documents are rejected with a short error and few
+// allocations. It does not run under the race detector, which makes sync.Pool drop items and so
+// multiplies the allocations.
 func TestCostlyDocuments(t *testing.T) {
 	bomb := "a0: &a0 [x, x]\n"
 	for i := range 25 {

@@ -17,8 +17,9 @@ var codePageNames = map[string]string{
 	"cp932": "shift_jis", "cp936": "gbk", "cp949": "euc-kr", "cp950": "big5",
 }
 
-// FromCodePage converts text in the named code page to UTF-8. Without a name it assumes Windows-1252.
-// Text that is UTF-8 already stays as it is, because editors convert a file and leave its declaration.
+// FromCodePage converts text in the named code page to UTF-8. An empty name means Windows-1252.
+// Text that is already UTF-8 is returned unchanged, because editors convert a file without updating
+// its declaration.
 func FromCodePage(name string, data []byte) ([]byte, error) {
 	if !bytes.ContainsFunc(data, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		return data, nil
@@ -30,8 +31,8 @@ func FromCodePage(name string, data []byte) ([]byte, error) {
 	}
 	page, err := htmlindex.Get(label)
 	if utf8.Valid(data) {
-		// A character of an East Asian code page can look like two bytes of UTF-8.
-		// In UTF-8 those scripts take three.
+		// A character of an East Asian code page can look like a two-byte UTF-8 sequence. In real
+		// UTF-8 those scripts take three bytes.
 		_, singleByte := page.(*charmap.Charmap)
 		if err != nil || singleByte || strings.HasPrefix(label, "utf") || bytes.ContainsFunc(data, func(r rune) bool { return r >= 0x800 }) {
 			return data, nil
@@ -45,7 +46,7 @@ func FromCodePage(name string, data []byte) ([]byte, error) {
 
 var vmwareEncoding = regexp.MustCompile(`(?im)^[ \t]*\.?encoding[ \t]*=[ \t]*"?([^"\s]*)`)
 
-// VMwareCodePage returns the code page that a .vmx file or VMDK descriptor names, or "".
+// VMwareCodePage returns the code page that a .vmx file or VMDK descriptor declares, or "".
 func VMwareCodePage(data []byte) string {
 	if m := vmwareEncoding.FindSubmatch(data); m != nil {
 		return string(m[1])

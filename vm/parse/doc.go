@@ -1,11 +1,7 @@
-// Package parse reads what people write in files and in flags, all of it in one way.
+// Package parse reads user-written configuration files, sizes, durations and booleans, with the
+// same rules for files and flags.
 //
-// A file is read whole or refused: what is unknown in it, or stands behind its end, is an
-// error that names the line. A time without a unit is seconds.
-//
-// # Size (files size*.go)
-//
-// This part reads and writes numbers of bytes as people do.
-//
-// Invariant: the text of a size is exact, so it outlives any number of round trips.
+// A file is accepted in full or rejected: unknown fields and trailing content are errors that name
+// the line. A duration without a unit is in seconds. The text form of a Size is exact, so it
+// survives any number of round trips.
 package parse

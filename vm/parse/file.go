@@ -19,36 +19,37 @@ import (
 	"vmctl/vm/redact"
 )
 
-// ErrEmpty says that there is nothing in a file.
+// ErrEmpty means that a file contains no document.
 var ErrEmpty = errors.New("the file is empty")
 
-// Problems are all that is wrong with a file, each with its line.
+// Problems is an error that lists everything wrong with a file, with line numbers.
 type Problems []string
 
 func (p Problems) Error() string { return strings.Join(p, "\n  ") }
 
-// Words are how people speak of the Go types that a file is read into, by the types' names.
+// Hints holds the user-facing wording for error messages about the Go types that a file is decoded
+// into.
 type Words struct {
-	Parts map[string]string // of a struct: what has its fields, such as "a disk"
-	Kinds map[string]string // of any type: what is expected where a field has it
-	Else  map[string]string // what others call a field at the top: ours
+	Parts map[string]string // by struct name: what owns the fields, such as "a disk"
+	Kinds map[string]string // by qualified type name: the kind of value expected
+	Else  map[string]string // top-level field names of other tools, mapped to ours
 }
 
-// kinds are those of plain types.
+// builtinExpected is Hints.Expected for the built-in types.
 var kinds = map[string]string{
 	"int": "a whole number", "float64": "a number", "bool": "true or false", "string": "text", "[]string": "a list of words",
 	"map[string]string": "a mapping (name: value)",
 }
 
-// Read reads a file, which is one document in YAML or JSON, into a struct. What the file
-// does not name stays as it is. The input is untrusted: bounds.go has its limits.
+// Decode decodes a single YAML or JSON document into a struct. Fields that the document omits keep
+// their values. The input is untrusted; limits.go defines its limits.
 func Read(data []byte, into any, words Words) error {
 	reading.Lock()
 	defer reading.Unlock()
 	err := read(UTF8(data), into, words)
 	if problems, ok := errors.AsType[Problems](err); ok {
 		secrets := redact.Find(string(UTF8(data)))
-		for i, problem := range problems { // they quote the file
+		for i, problem := range problems { // problems quote the file
 			problems[i] = redact.Text(redact.Values(problem, secrets))
 		}
 		return problems.shortened()
@@ -56,7 +57,7 @@ func Read(data []byte, into any, words Words) error {
 	return err
 }
 
-// reading keeps the memory of parallel requests from adding up.
+// decodeMu serializes Decode, so that the memory use of concurrent requests does not add up.
 var reading sync.Mutex
 
 func read(data []byte, into any, words Words) error {
@@ -100,7 +101,7 @@ func read(data []byte, into any, words Words) error {
 
 var wrongKind = regexp.MustCompile("^(line \\d+: )cannot unmarshal !!\\w+ ?(`.*`)? ?into (\\S+)$")
 
-// plain says in the words of people what the decoder found.
+// explain rewrites a type error from the YAML decoder in user-facing terms.
 func (w Words) plain(text string) string {
 	all := maps.Clone(kinds)
 	maps.Copy(all, w.Kinds)
@@ -110,11 +111,12 @@ func (w Words) plain(text string) string {
 	return text
 }
 
-// reader looks for fields that are unknown, and has values say what the decoder reads.
+// normalizer walks a document to report unknown fields and to rewrite values into the form that the
+// decoder accepts.
 type reader struct {
 	words    Words
 	top      reflect.Type
-	seen     map[*yaml.Node]bool // an alias may name a node many times
+	seen     map[*yaml.Node]bool // aliases may refer to a node many times
 	problems Problems
 }
 
@@ -124,7 +126,7 @@ func (r *reader) add(line int, format string, args ...any) {
 
 var decodes = reflect.TypeFor[yaml.Unmarshaler]()
 
-// read looks at what is read into a type; field is the name that it has in the file.
+// walk checks a node that will be decoded into typ. field is the node's key in the file.
 func (r *reader) read(node *yaml.Node, typ reflect.Type, field string) {
 	if node.Kind == yaml.AliasNode {
 		node = node.Alias
@@ -163,8 +165,8 @@ func (r *reader) read(node *yaml.Node, typ reflect.Type, field string) {
 	}
 }
 
-// value rewrites a value that people may write in more ways than the decoder knows. One
-// that cannot be read is taken out, so that it is told of once.
+// normalizeScalar rewrites a value that users may write in more ways than the decoder accepts. An
+// invalid value is replaced by null, so that it is reported only once.
 func (r *reader) value(node *yaml.Node, typ reflect.Type, field string) {
 	if node.ShortTag() == "!!null" {
 		return

@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// seconds ends the names of times that are kept as numbers.
+// secondsSuffix ends the names of duration fields that are stored as numbers.
 const seconds = "_seconds"
 
-// fields are those of a struct as a file names them.
+// yamlFields returns the field types of a struct by YAML key.
 func fields(typ reflect.Type) map[string]reflect.Type {
 	known := map[string]reflect.Type{}
 	for i := range typ.NumField() {
@@ -24,11 +24,10 @@ func fields(typ reflect.Type) map[string]reflect.Type {
 	return known
 }
 
-// fewFields are so few that all can be named.
+// maxListedFields is the most fields that a suggestion lists in full.
 const fewFields = 10
 
-// meant names the field that an unknown word stands for, as the end of a sentence; empty:
-// there is none like it.
+// suggestField returns a hint to append to the error about an unknown key, or "" if there is none.
 func meant(word string, typ, top reflect.Type) string {
 	var like, elsewhere []string
 	for name := range fields(typ) {
@@ -62,20 +61,21 @@ func meant(word string, typ, top reflect.Type) string {
 	return ""
 }
 
-// plain is a word without what people leave out or write otherwise.
+// normalizeKey ignores common spelling variations: case, "-" for "_", a "_seconds" suffix and a
+// plural "s".
 func plain(word string) string {
 	word = strings.ReplaceAll(strings.ToLower(word), "-", "_")
 	return strings.TrimSuffix(strings.TrimSuffix(word, seconds), "s")
 }
 
-// Near says whether two words differ by a slip: one letter, or two of long words.
+// IsTypo reports whether two words differ only by a typo: one edit, or two in long words.
 func Near(a, b string) bool {
 	a, b = plain(a), plain(b)
 	return a == b || slips(a, b) <= min(len(a), len(b))/3 && slips(a, b) <= 2
 }
 
-// slips counts the letters that must be added, left out, changed or swapped with the next
-// to make one word of the other. Long ones are not looked at.
+// editDistance returns the number of insertions, deletions, substitutions and adjacent swaps that
+// turn a into b. It returns 40 without comparing if either is longer than 40 bytes.
 func slips(a, b string) int {
 	if max(len(a), len(b)) > 40 {
 		return 40

@@ -10,10 +10,11 @@ import (
 	"unicode/utf16"
 )
 
-// MostFile bounds what is read as a file that people write: a device has no end.
+// MaxFileSize limits the size of a user-written file, because the path may name an endless device.
 const MostFile = 1 << 20
 
-// ReadFile reads a file that people have written: see UTF8.
+// ReadFile reads a user-written file of at most MaxFileSize bytes and normalizes it with
+// NormalizeText.
 func ReadFile(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -23,7 +24,7 @@ func ReadFile(path string) ([]byte, error) {
 	return ReadAll(file, path)
 }
 
-// ReadAll is ReadFile of what is open; name is for people.
+// ReadAll is like ReadFile for an open reader. name is used in error messages.
 func ReadAll(in io.Reader, name string) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(in, MostFile+1))
 	if err != nil {
@@ -35,16 +36,15 @@ func ReadAll(in io.Reader, name string) ([]byte, error) {
 	return UTF8(data), nil
 }
 
-// UTF8 gives text as this program reads it, however an editor has saved it: those of Windows
-// write UTF-16, or a mark before the text, and two characters at the end of a line. What is
-// no such text stays as it is.
+// NormalizeText converts text to UTF-8 with LF line endings and no byte order mark, because Windows
+// editors may save UTF-16, a BOM or CRLF. Data that is not valid UTF-16 is not transcoded.
 func UTF8(data []byte) []byte {
 	if order := wide(data); order != nil {
 		units := make([]uint16, len(data)/2)
 		for i := range units {
 			units[i] = order.Uint16(data[2*i:])
 		}
-		// What is broken would be replaced in silence.
+		// Decoding silently replaces invalid sequences, so check the round trip.
 		if runes := utf16.Decode(units); len(data)%2 == 0 && slices.Equal(utf16.Encode(runes), units) {
 			data = []byte(string(runes))
 		}
@@ -52,8 +52,8 @@ func UTF8(data []byte) []byte {
 	return bytes.ReplaceAll(bytes.TrimPrefix(data, []byte("\ufeff")), []byte("\r\n"), []byte("\n"))
 }
 
-// wide is the order of the bytes of UTF-16; nil: it is none. Without a mark the zeros of
-// its first two characters tell: in other text there are none.
+// utf16ByteOrder returns the byte order of UTF-16 text, or nil for other data. Without a BOM it
+// goes by the zero bytes in the first two characters, which other text never has.
 func wide(data []byte) binary.ByteOrder {
 	if len(data) < 2 {
 		return nil

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestProblemsQuoteNoSecret: a mistake on the line of a password does not repeat the password.
+// TestProblemsQuoteNoSecret checks that an error about a line with a password does not repeat the
+// password.
 func TestProblemsQuoteNoSecret(t *testing.T) {
 	for _, file := range []string{
 		"user: anna\npassword:hunter2\nname: x\n", "password: hunter2 \xe4\n", "password: *hunter2\n", "password: !!int hunter2\n",

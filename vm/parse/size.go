@@ -10,11 +10,11 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Size is a number of bytes that people write as "512M" or "1.5GiB".
+// Size is a number of bytes, written as "512M" or "1.5GiB".
 //
-// Units are powers of 1024, with or without "iB"; "MB" and the like are
-// refused because half of the world reads them as powers of 1000. A number
-// without a unit is bytes. Its text form is exact, so it survives a round trip.
+// Units are powers of 1024, with or without "iB". "MB" and the like are rejected because many
+// people read them as powers of 1000. A number without a unit is bytes. The text form is exact, so
+// it survives a round trip.
 type Size int64
 
 // Units of Size.
@@ -31,7 +31,7 @@ var units = []struct {
 	size   Size
 }{{"P", PiB}, {"T", TiB}, {"G", GiB}, {"M", MiB}, {"K", KiB}}
 
-// Parse reads a size such as "512M", "1GiB", "1.5G" or "1048576".
+// ByteSize parses a size such as "512M", "1GiB", "1.5G" or "1048576".
 func Parse(text string) (Size, error) {
 	text = strings.TrimSpace(text)
 	digits := strings.TrimRight(text, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz ")
@@ -72,7 +72,7 @@ func parseUnit(unit string) (Size, error) {
 	return 0, fmt.Errorf("unknown unit %q, use K, M, G or T", unit)
 }
 
-// String gives the size in the largest unit that divides it, so it is exact.
+// String formats the size in the largest unit that divides it, so the result is exact.
 func (s Size) String() string {
 	for _, u := range units {
 		if s != 0 && s%u.size == 0 {
@@ -82,7 +82,7 @@ func (s Size) String() string {
 	return strconv.FormatInt(int64(s), 10)
 }
 
-// QEMU writes the size for QEMU, which knows K, M, G but not MiB.
+// QEMU formats the size for QEMU, which accepts K, M and G but not MiB.
 func (s Size) QEMU() string {
 	return strings.TrimSuffix(s.String(), "iB")
 }
@@ -100,7 +100,7 @@ func (s *Size) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// UnmarshalJSON takes a string with a unit, or a number of bytes.
+// UnmarshalJSON accepts a string with a unit, or a number of bytes.
 func (s *Size) UnmarshalJSON(data []byte) error {
 	text := string(data)
 	if text == "null" {
@@ -116,8 +116,8 @@ func (s *Size) UnmarshalJSON(data []byte) error {
 	return s.UnmarshalText([]byte(text))
 }
 
-// UnmarshalYAML reports the line of a bad size and lets the decoder go on, so
-// that all mistakes of a file are shown at once.
+// UnmarshalYAML reports a bad size with its line as a yaml.TypeError. The decoder then continues,
+// so all mistakes in a file are shown at once.
 func (s *Size) UnmarshalYAML(node *yaml.Node) error {
 	if node.Kind != yaml.ScalarNode {
 		return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: a size such as 512M is expected here", node.Line)}}
@@ -128,7 +128,7 @@ func (s *Size) UnmarshalYAML(node *yaml.Node) error {
 	return nil
 }
 
-// Add sums sizes and stops at the largest one instead of wrapping around.
+// Add returns the sum of two sizes, saturating instead of overflowing.
 func (s Size) Add(other Size) Size {
 	if other > 0 && s > math.MaxInt64-other {
 		return math.MaxInt64

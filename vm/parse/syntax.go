@@ -7,16 +7,17 @@ import (
 	"unicode/utf8"
 )
 
-// unspaced is a word whose colon no plain blank follows; a telephone likes to write
-// another kind.
+// missingSpace matches a key whose colon is not followed by an ASCII space. Phone keyboards often
+// insert a non-breaking space.
 var unspaced = regexp.MustCompile(`^ *(?:- +)?([\w-]+):([^ /\r]+)`)
 
-// inOrder has the parser's words say what to do.
+// yamlErrorHints rewrites messages of the YAML parser into advice.
 var inOrder = strings.NewReplacer(
 	"mapping values are not allowed in this context", "begin words that belong together in the same column, and put a value that has a colon and a blank into quotes",
 )
 
-// syntax says of a file that is no YAML what people most often did; empty: something else.
+// syntaxHint describes the first common mistake in a file that is not valid YAML, or returns "" if
+// it finds none.
 func syntax(data []byte) string {
 	for i, line := range strings.Split(string(data), "\n") {
 		if !utf8.ValidString(line) {

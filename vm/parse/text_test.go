@@ -50,7 +50,8 @@ func TestRead(t *testing.T) {
 	}
 }
 
-// TestReadRefuses: a file is read whole or not at all, and all of it that is wrong is told.
+// TestDecodeRejects checks that an invalid file is rejected as a whole, with every problem
+// reported.
 func TestReadRefuses(t *testing.T) {
 	for file, want := range map[string]string{
 		" name: a\ncount: 2\n":            "goes on behind its end",
@@ -81,7 +82,8 @@ func TestReadRefuses(t *testing.T) {
 	}
 }
 
-// TestUTF8: a file is read whatever editor has saved it.
+// TestNormalizeText checks that a file is read in any encoding and line ending that common editors
+// save.
 func TestUTF8(t *testing.T) {
 	const want = "name: wëb😀\ncpus: 2\n"
 	words := func(order binary.AppendByteOrder, text string) (data []byte) {

@@ -10,7 +10,7 @@ import (
 
 const day = 24 * time.Hour
 
-// Duration reads a time such as 500ms, 30s, 5m, 12h, 7d or 1d12h. One without a unit is
+// Duration parses a duration such as 500ms, 30s, 5m, 12h, 7d or 1d12h. A number without a unit is
 // seconds.
 func Duration(text string) (time.Duration, error) {
 	wrong := fmt.Errorf("%q is not a time such as 30s, 5m, 12h or 7d", text)
@@ -41,7 +41,7 @@ func Duration(text string) (time.Duration, error) {
 	return span + more, nil
 }
 
-// scaled is so many units; wrong: that is no time.
+// scaleDuration returns count units, or the error invalid if the result is NaN or out of range.
 func scaled(count float64, unit time.Duration, wrong error) (time.Duration, error) {
 	span := count * float64(unit)
 	if math.IsNaN(span) || math.Abs(span) >= math.MaxInt64 {
@@ -50,7 +50,7 @@ func scaled(count float64, unit time.Duration, wrong error) (time.Duration, erro
 	return time.Duration(math.Round(span)), nil
 }
 
-// Switch reads true, yes or on, and false, no or off.
+// Bool parses true, yes, on or y, and false, no, off or n.
 func Switch(text string) (bool, error) {
 	switch strings.ToLower(strings.TrimSpace(text)) {
 	case "true", "yes", "on", "y":

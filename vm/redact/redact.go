@@ -12,15 +12,16 @@ import (
 // Mask replaces a secret. net/url uses the same text.
 const Mask = "xxxxx"
 
-// A password may contain any character, so it reaches to the last "@" of the address.
+// secretPatterns lists the recognized forms of secrets. A password may contain any character, so it
+// extends to the last "@" of the URL.
 var forms = []struct {
-	needs   string // a cheap test that most text fails
+	needs   string // cheap prefilter: a substring that must be present
 	pattern *regexp.Regexp
 	with    string
 }{
 	{"@", regexp.MustCompile(`("[\w:+.-]*://[^\s/:"]*:)(?:[^"\\\n]|\\.)*@`), "${1}" + Mask + "@"}, // a quoted URL may have spaces
 	{"@", regexp.MustCompile(`(://[^\s/:]*:)\S*@`), "${1}" + Mask + "@"},
-	{"@", regexp.MustCompile(`(\w:/[^\s/:]+:)\S*@`), "${1}" + Mask + "@"},       // a URL that was taken for a file has lost a slash
+	{"@", regexp.MustCompile(`(\w:/[^\s/:]+:)\S*@`), "${1}" + Mask + "@"},       // a URL cleaned as a file path has lost a slash
 	{"@", regexp.MustCompile(`(?i)(https?://?)[^\s/:]+@`), "${1}" + Mask + "@"}, // a token in place of the user
 	{"@", regexp.MustCompile(`(\bs3:[\w.-]+:)/?[^\s/]\S*@`), "${1}" + Mask + "@"},
 	{"@", regexp.MustCompile(`((?:^|[\s"'=])[\w.-]+:)[^\s/:][^\s:]*@([\w\[])`), "${1}" + Mask + "@${2}"}, // without a scheme
@@ -57,7 +58,8 @@ func URL(address string) string {
 	return Text(address)
 }
 
-// shortest is the length below which Values leaves a value alone: it would match ordinary text.
+// minSecretLength is the length below which Values does not mask a value, because it would match
+// ordinary text.
 const shortest = 3
 
 // Values masks the given secrets in text, also where %q has escaped them.
@@ -74,17 +76,17 @@ func Values(text string, secrets []string) string {
 
 var secretName = regexp.MustCompile(`(?i)passw|passphrase|secret|token|(^|[_-])key$|^webhook$|^user_data$|^append$`)
 
-// IsSecret reports whether a field or flag of this name may hold a secret.
+// IsSecretName reports whether a field or flag of this name may hold a secret.
 func IsSecret(name string) bool { return secretName.MatchString(name) }
 
-// setting matches a key and the first word of its value, in YAML or JSON that need not be valid.
+// settingPrefix matches a key up to the start of its value, in YAML or JSON that need not be valid.
 var setting = regexp.MustCompile(`([\w-]+)["']?[ \t]*[:=][\s\x{a0}\x{202f}\x{2009}]*(?:!!\w+ )?["'*&!]?`)
 
-// mostFound bounds the work that a file can cause.
+// maxSecrets limits the work that one file can cause.
 const mostFound = 64
 
-// Find returns what looks like the values of secret settings in a YAML or JSON file,
-// for Values. Parsers quote the text that they cannot read.
+// FindSecrets returns the likely values of secret settings in a YAML or JSON file. Pass them to
+// Values to clean parser errors, which quote the text they cannot parse.
 func Find(file string) (secrets []string) {
 	for line := range strings.Lines(file) {
 		if !strings.ContainsAny(line, ":=") || strings.HasPrefix(strings.TrimSpace(line), "#") && utf8.ValidString(line) {

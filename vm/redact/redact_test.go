@@ -38,7 +38,7 @@ func TestText(t *testing.T) {
 	}
 }
 
-// FuzzURL: no password survives, whatever characters it has.
+// FuzzURL checks that a password is masked whatever characters it contains.
 func FuzzURL(f *testing.F) {
 	for _, seed := range []string{"", "a b", "@", "/", "%zz", `"`, "#?", "\n", "://"} {
 		f.Add(seed)

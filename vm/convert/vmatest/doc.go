@@ -1,2 +1,2 @@
-// Package vmatest writes backups as Proxmox VE does, for tests.
+// Package vmatest builds Proxmox VE backups (VMA) for tests.
 package vmatest

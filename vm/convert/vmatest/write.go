@@ -11,10 +11,10 @@ const (
 	cluster = 16 * block
 )
 
-// Write makes a backup of a guest with this configuration, and these disks by their names, such as
-// drive-scsi0.
+// Build returns a backup with the given guest configuration and disks. names holds the name of each
+// disk, such as drive-scsi0.
 func Write(config string, names []string, disks [][]byte) []byte {
-	head, blob := make([]byte, 12288), []byte{0} // nothing is at 0
+	head, blob := make([]byte, 12288), []byte{0} // blob offset 0 means "none"
 	put := func(data []byte) uint32 {
 		at := len(blob)
 		blob = append(binary.LittleEndian.AppendUint16(blob, uint16(len(data))), data...)
