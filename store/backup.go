@@ -8,9 +8,8 @@ import (
 	"path/filepath"
 )
 
-// WriteTo writes one consistent state of the whole file, itself a valid store
-// file, to w while the DB is in use. A slow w holds back the reuse of pages,
-// never other transactions.
+// WriteTo writes a consistent copy of the database to w while the DB is in use. The copy is a valid
+// store file. A slow w delays page reuse but never blocks other transactions.
 func (db *DB) WriteTo(w io.Writer) (n int64, err error) {
 	err = db.View(func(tx *Tx) error {
 		n, err = tx.bolt.WriteTo(w)
@@ -22,9 +21,8 @@ func (db *DB) WriteTo(w io.Writer) (n int64, err error) {
 	return n, nil
 }
 
-// backupTo writes such a copy to a file (mode 0600), replacing one that is
-// there. The name appears only when the copy is complete, read back and on the
-// disk.
+// backupTo writes a consistent copy to path with mode 0600, replacing any existing file. The copy
+// appears under that name only after it has been synced and verified.
 func (db *DB) backupTo(path string) error {
 	db.backups.Lock()
 	defer db.backups.Unlock()

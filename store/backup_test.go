@@ -14,7 +14,7 @@ func TestBackup(t *testing.T) {
 	db := openTest(t, filepath.Join(dir, "test.db"), step("1"))
 	put(t, db, "a", guest{Name: "first"})
 	path := filepath.Join(dir, "backup.db")
-	for i := range 2 { // the second replaces the first
+	for i := range 2 { // the second backup replaces the first
 		if err := os.WriteFile(filepath.Join(dir, ".backup.db.1.tmp"), nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -43,7 +43,7 @@ func TestBackup(t *testing.T) {
 	}
 }
 
-// A copy taken while others write holds one state, and is a valid file.
+// A copy taken during concurrent writes is consistent and is a valid store file.
 func TestBackupWhileWriting(t *testing.T) {
 	dir := memoryDir(t)
 	db := openTest(t, filepath.Join(dir, "test.db"))

@@ -8,21 +8,19 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// maxFindings bounds the errors check reports: one bad page can cause many.
+// maxFindings limits the errors that check reports, because one bad page can cause many.
 const maxFindings = 20
 
-// check reads the whole file and returns ErrCorrupt with what it finds: the
-// structure of every page, bbolt's own consistency check, and the checksum of
-// every record. Writers wait meanwhile.
+// check verifies the structure of every page, bbolt's own consistency and every record's checksum,
+// and returns the findings as ErrCorrupt. It blocks writers meanwhile.
 func (db *DB) check() (err error) {
 	if why := db.broken.Load(); why != nil && errors.Is(*why, ErrCorrupt) {
 		return *why
 	}
 	defer db.recoverDamage(&err, anyPanic)()
-	// A writable transaction, never committed: bbolt's check needs writers out.
+	// bbolt's check must exclude writers, so use a write transaction that is never committed.
 	return db.begin(true, func(tx *Tx) error {
-		// Ours first: bbolt's cannot be run on a damaged structure without
-		// risking the process.
+		// Run our check first, because bbolt's can crash the process on a damaged structure.
 		if _, err := verifyFile(db.file); err != nil {
 			return corrupt(db.path, "%v", err)
 		}

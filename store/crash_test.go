@@ -18,8 +18,8 @@ const (
 	kills         = 40
 )
 
-// crashChild writes transactions until it is killed, and says each number on
-// standard output once Update has returned.
+// crashChild commits transactions until it is killed, and prints each sequence number after Update
+// returns.
 func crashChild(path string) {
 	db, err := Open(path, Options{LockTimeout: 10 * time.Second, Schema: crashSchema})
 	if err != nil {
@@ -47,7 +47,7 @@ var (
 	crashSchema = []Migration{{"first", func(tx *Tx) error { _, err := crashWrite(tx); return err }}}
 )
 
-// crashWrite adds one entry to the log, and its like to two rows of a table.
+// crashWrite appends one log entry and writes the same number to two table rows.
 func crashWrite(tx *Tx) (uint64, error) {
 	next := uint64(1)
 	if last, err := crashLog.Last(tx); err == nil {
@@ -62,14 +62,14 @@ func crashWrite(tx *Tx) (uint64, error) {
 	return crashLog.Append(tx, g.Name)
 }
 
-// TestKill kills a writing process again and again, on one file.
+// No acknowledged transaction is lost or half applied when the writer is killed repeatedly.
 func TestKill(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "killed.db")
 	random := rand.New(rand.NewPCG(3, 4))
 	acked, total := uint64(0), uint64(0)
 	for i := range kills {
-		answers := 1 + random.IntN(6) // not a time: a busy machine would make it too few
+		answers := 1 + random.IntN(6) // a count, since a fixed time would allow too few on a busy machine
 		if i%8 == 0 {
 			answers = 0
 		}
@@ -83,7 +83,7 @@ func TestKill(t *testing.T) {
 				return err
 			}
 			total = uint64(len(entries))
-			// One more may be there: stored, and killed before it could say so.
+			// There may be one extra entry, committed just before the kill but not acknowledged.
 			if total < acked {
 				t.Fatalf("kill %d: %d acknowledged, %d there", i, acked, total)
 			}
@@ -111,8 +111,8 @@ func TestKill(t *testing.T) {
 	}
 }
 
-// killOne runs a writer and kills it some time after so many answers, which is after
-// its start if there are none, and returns the last number it acknowledged.
+// killWriter starts a writer, waits for acks acknowledgements and then for the given delay, and
+// kills it. It returns the last sequence number acknowledged.
 func killOne(t *testing.T, path string, answers int, after time.Duration) (last uint64) {
 	t.Helper()
 	child := exec.Command(os.Args[0])
@@ -132,7 +132,7 @@ func killOne(t *testing.T, path string, answers int, after time.Duration) (last 
 			t.Errorf("read from the child: %v", err)
 		}
 		if err != nil {
-			return false // a line cut off was not said
+			return false // a truncated line is not an acknowledgement
 		}
 		if last, err = strconv.ParseUint(line[:len(line)-1], 10, 64); err != nil {
 			t.Errorf("the child said %q", line)
@@ -149,6 +149,6 @@ func killOne(t *testing.T, path string, answers int, after time.Duration) (last 
 	}
 	killer.Stop()
 	_ = child.Process.Kill()
-	_ = child.Wait() // killed: it is an error by design
+	_ = child.Wait() // always fails, because the child was killed
 	return last
 }

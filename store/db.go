@@ -14,43 +14,43 @@ import (
 )
 
 const (
-	// pageSize is fixed, so a file moves between hosts with other page sizes.
+	// pageSize is fixed so that a file is portable between hosts with different page sizes.
 	pageSize = 4096
-	// mapSize is address space, not memory: up to this size a growing file
-	// needs no new mapping, and a writer never waits for readers to end.
+	// mapSize is the initial mmap size, which costs address space, not memory. Up to this size a
+	// growing file needs no remapping, so a writer never waits for readers.
 	mapSize = 64 << 20
-	// growStep is how much (sparse) file a growing DB takes at a time.
+	// growStep is the amount by which the (sparse) file grows at a time.
 	growStep           = 1 << 20
 	defaultLockTimeout = 2 * time.Second
 )
 
-// Options of Open.
+// Options configure Open.
 type Options struct {
-	// LockTimeout is how long to wait for another process to let go of the
-	// file. Zero means 2 s, negative means not to wait.
+	// LockTimeout is how long to wait for another process to release the file. Zero means 2 s; a
+	// negative value means no wait.
 	LockTimeout time.Duration
-	// Schema lists all migrations there ever were, oldest first; its length is
-	// the schema version. Append to it, never reorder.
+	// Schema lists every migration, oldest first; its length is the schema version. Append only,
+	// never reorder.
 	Schema []Migration
 	// Log may be nil.
 	Log *slog.Logger
 }
 
-// DB is one open file. All methods are safe for concurrent use.
+// DB is an open store file. All methods are safe for concurrent use.
 type DB struct {
 	path string
 	file *os.File
 	bolt *bolt.DB
 	log  *slog.Logger
 
-	broken  atomic.Pointer[error] // set once: why no more writes are taken
-	backups sync.Mutex            // one backup at a time: they clean up after each other
+	broken  atomic.Pointer[error] // set once: the reason why writes are rejected
+	backups sync.Mutex            // serializes backups, which remove each other's temporary files
 	close   sync.Once
 }
 
-// Open opens the file at path, creating it (mode 0600) where there is none;
-// its directory must exist. It brings the schema up to date. It fails with
-// ErrLocked, ErrSchema, ErrCorrupt or ErrFull.
+// Open opens the file at path and migrates it to the current schema. A missing file is created with
+// mode 0600, but its directory must exist. Errors wrap ErrLocked, ErrSchema, ErrCorrupt or ErrFull
+// where they apply.
 func Open(path string, o Options) (*DB, error) {
 	if o.LockTimeout == 0 {
 		o.LockTimeout = defaultLockTimeout
@@ -92,8 +92,8 @@ func open(path string, o Options) (*DB, error) {
 	return db, nil
 }
 
-// start hands the locked file to bbolt. bbolt panics on damage it meets, and
-// reads past the end of a mapped file are faults: both become ErrCorrupt.
+// openBolt passes the locked file to bbolt. bbolt panics on corruption, and reading past the end of
+// a mapped file faults; both become ErrCorrupt.
 func (db *DB) start() (err error) {
 	defer db.recoverDamage(&err, anyPanic)()
 	db.bolt, err = bolt.Open(db.path, 0o600, &bolt.Options{
@@ -109,12 +109,11 @@ func (db *DB) start() (err error) {
 	return nil
 }
 
-// Close waits for running transactions and lets go of the file. Closing twice
-// is allowed.
+// Close waits for running transactions and releases the file. It may be called more than once.
 func (db *DB) Close() (err error) {
 	db.close.Do(func() {
 		if why := db.broken.Load(); why != nil && errors.Is(*why, ErrCorrupt) {
-			// bbolt may have died holding its locks: take the file from under it.
+			// bbolt may have panicked while holding its locks, so close the file directly.
 			err = release(db.file)
 			return
 		}
@@ -126,8 +125,8 @@ func (db *DB) Close() (err error) {
 	return nil
 }
 
-// View runs fn in a read-only transaction: one consistent state. Values read
-// stay valid after it. It returns the error of fn.
+// View runs fn in a read-only transaction with a consistent view, and returns fn's error. Values
+// read remain valid after the transaction.
 func (db *DB) View(fn func(*Tx) error) (err error) {
 	if why := db.broken.Load(); why != nil && errors.Is(*why, ErrCorrupt) {
 		return *why
@@ -136,14 +135,13 @@ func (db *DB) View(fn func(*Tx) error) (err error) {
 	return db.begin(false, func(tx *Tx) error { return fn(tx) })
 }
 
-// Update runs fn in a transaction and commits it, durably, when fn returns
-// nil. On any error (of fn: returned as it is; of the disk: ErrFull where it
-// is full) nothing of it is stored, but for ErrUncertain. Revisions and
-// sequences seen in a transaction that failed may be handed out again.
+// Update runs fn in a write transaction and commits durably if fn returns nil. An error from fn is
+// returned unchanged, and a full disk yields ErrFull. After any error except ErrUncertain, nothing
+// was stored. Revisions and sequence numbers from a failed transaction may be issued again.
 func (db *DB) Update(fn func(*Tx) error) error { return db.update(fn, true) }
 
-// Amend is Update for a fn that mostly finds nothing to write: then the disk is left alone,
-// and success says nothing about it.
+// UpdateIfChanged is like Update, but skips the commit if fn wrote nothing. Success then does not
+// prove that the disk works.
 func (db *DB) Amend(fn func(*Tx) error) error { return db.update(fn, false) }
 
 func (db *DB) update(fn func(*Tx) error, always bool) (err error) {
@@ -184,7 +182,7 @@ func (db *DB) begin(write bool, fn func(*Tx) error) error {
 }
 
 func (db *DB) rollback(tx *bolt.Tx) {
-	var damage error // noted in db.broken, for the next to come
+	var damage error // recorded in db.broken for later callers
 	defer db.recoverDamage(&damage, anyPanic)()
-	_ = tx.Rollback() // after a commit: reports "closed", which is right
+	_ = tx.Rollback() // returns "closed" after a commit, as expected
 }

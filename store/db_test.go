@@ -77,7 +77,7 @@ func TestASecondOpenerIsRefused(t *testing.T) {
 	if took := time.Since(begin); took < 60*time.Millisecond {
 		t.Errorf("gave up after %v", took)
 	}
-	// The one who waits gets it when the other ends.
+	// A waiting opener gets the file when the holder closes it.
 	opened := make(chan error)
 	go func() {
 		db, err := Open(path, Options{LockTimeout: 30 * time.Second})
@@ -104,7 +104,7 @@ func TestHolder(t *testing.T) {
 	}
 }
 
-// Many processes may begin at once on a new file: all get the same one.
+// Concurrent openers of a new path all end up with the same file.
 func TestConcurrentCreation(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "test.db")
@@ -135,7 +135,7 @@ func TestConcurrentCreation(t *testing.T) {
 	}
 }
 
-// Readers and writers at once, across several growths of the file.
+// Concurrent readers and writers see consistent states while the file grows several times.
 func TestConcurrency(t *testing.T) {
 	db := openTest(t, filepath.Join(memoryDir(t), "test.db"))
 	counter := NewTable[int]("counter")

@@ -1,29 +1,32 @@
-// Package store keeps the durable state of a node or a witness in one file:
-// typed tables and append-only logs over bbolt, records in msgpack.
+// Package store persists the state of a node or witness in one file, as typed tables and
+// append-only logs of msgpack records on top of bbolt.
 //
-// It knows no domain type. Other packages declare their tables as values
-// (NewTable, NewLog) and decide what a key and a record mean. It must not
-// import another package of vmctl.
+// The package knows no domain types and must not import any other vmctl package. Other packages
+// declare their tables and logs as values (NewTable, NewLog) and define what keys and records mean.
 //
-// Invariants:
-//   - one process has the file open; a second one gets ErrLocked;
-//   - what Update returned nil for survives SIGKILL and power cut, what it
-//     returned an error for is not there, with the one named exception
-//     ErrUncertain, after which the DB takes no more writes until reopened;
-//   - a revision is handed out once in the life of the file, over all tables,
-//     deletes and restarts; a sequence of a Log likewise in its log;
-//   - the epoch of a row never falls, whatever is written, until it is deleted;
-//   - a record is bound to its table and key by a checksum: a damaged or
-//     misplaced one is ErrCorrupt for its own key, never a wrong value;
-//   - a damaged file is refused at Open by a reader that cannot crash (see
-//     verify), before bbolt, which trusts what it maps, touches it;
-//   - a file of a newer schema is refused and not one byte of it changes.
+// # Invariants
 //
-// Transactions: one Update at a time, any number of Views beside it. Neither
-// nests in the other on one goroutine: that can deadlock. Keep Views short;
-// pages freed meanwhile cannot be reused while one is open.
+//   - Only one process has the file open; a second gets ErrLocked.
+//   - If Update returns nil, the change survives SIGKILL and power loss. If it returns an error,
+//     nothing was stored. The one exception is ErrUncertain, after which the DB rejects writes
+//     until it is reopened.
+//   - A revision is issued once in the life of the file, across all tables, deletes and restarts.
+//     The same holds for sequence numbers within a Log.
+//   - A row's epoch never decreases until the row is deleted.
+//   - A checksum binds each record to its table and key. A damaged or misplaced record yields
+//     ErrCorrupt for that key, never a wrong value.
+//   - Open validates the file with a reader that cannot crash (see verify) before bbolt, which
+//     trusts what it maps, touches it.
+//   - A file with a newer schema is rejected and left byte for byte unchanged.
 //
-// Restoring a backup (stop the process, copy the file into place) takes
-// revisions, sequences and epochs back too: whoever restores must fence by
-// other means first.
+// # Transactions
+//
+// One Update runs at a time, concurrently with any number of Views. Nesting one inside the other on
+// the same goroutine can deadlock. Keep Views short, because pages freed while a View is open
+// cannot be reused.
+//
+// # Restoring a backup
+//
+// To restore, stop the process and copy the backup into place. This also rolls back revisions,
+// sequence numbers and epochs, so the operator must first fence by other means.
 package store

@@ -8,31 +8,31 @@ import (
 )
 
 var (
-	// ErrNotFound: no row with this key, or an empty log.
+	// ErrNotFound means that no row has the key, or that the log is empty.
 	ErrNotFound = errors.New("not found")
-	// ErrConflict: the row that was to be created is there.
+	// ErrConflict means that the row to be created already exists.
 	ErrConflict = errors.New("changed by someone else")
-	// ErrStaleEpoch: the row was already written under a higher epoch.
+	// ErrStaleEpoch means that the row was already written under a higher epoch.
 	ErrStaleEpoch = errors.New("stale epoch")
-	// ErrLocked: another process has the file open.
+	// ErrLocked means that another process has the file open.
 	ErrLocked = errors.New("in use by another process")
-	// ErrSchema: the file is of a newer version, or of another program.
+	// ErrSchema means that the file belongs to a newer version or to another program.
 	ErrSchema = errors.New("schema version not supported")
-	// ErrCorrupt: the file or a record in it is damaged.
+	// ErrCorrupt means that the file or one of its records is damaged.
 	ErrCorrupt = errors.New("damaged data")
-	// ErrFull: no space on the file system; nothing of the change was stored.
+	// ErrFull means that the file system is full. Nothing was stored.
 	ErrFull = errors.New("no space on the file system")
-	// ErrUncertain: the last step of a commit failed, so the change may or may
-	// not survive a power cut. The DB refuses further writes until reopened.
+	// ErrUncertain means that the final sync of a commit failed, so the change may or may not
+	// survive a power cut. The DB rejects further writes until it is reopened.
 	ErrUncertain = errors.New("outcome of the commit unknown")
-	// ErrClosed: the DB or the transaction has ended.
+	// ErrClosed means that the DB is closed or the transaction has ended.
 	ErrClosed = errors.New("closed")
-	// ErrReadOnly: a write inside View.
+	// ErrReadOnly means that a write was attempted inside View.
 	ErrReadOnly = errors.New("write in a read-only transaction")
 )
 
-// full reports whether err is the system's way to say there is no space. bbolt
-// flattens some system errors to text, so the text counts too.
+// isNoSpace reports whether err is ENOSPC or EDQUOT. It also matches the message, because bbolt
+// flattens some system errors to text.
 func full(err error) bool {
 	for _, no := range []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT} {
 		if errors.Is(err, no) || strings.Contains(err.Error(), no.Error()) {
@@ -42,7 +42,8 @@ func full(err error) bool {
 	return false
 }
 
-// explainFull gives an error for lack of space its sentinel and advice.
+// explainFull wraps an out-of-space error in ErrFull and adds advice. Other errors are returned
+// unchanged.
 func explainFull(err error, path string) error {
 	if !full(err) || errors.Is(err, ErrFull) {
 		return err
@@ -50,8 +51,8 @@ func explainFull(err error, path string) error {
 	return fmt.Errorf("%w of %s (%w); nothing was stored, free some space and try again", ErrFull, path, err)
 }
 
-// corrupt names what is damaged in the file and what can be done. An empty file is safe,
-// for its owner joins the others anew; a backup is not.
+// corruptError returns an ErrCorrupt that describes the damage and the remedy. Starting with an
+// empty file is safe, because its owner rejoins the cluster; restoring a backup is not.
 func corrupt(path, what string, args ...any) error {
 	return fmt.Errorf("%w in %s: %s; stop vmctl and move the file away, to begin with an empty one and join the cluster again. "+
 		"Put no backup in its place: it has forgotten the votes given since, and a guest could run twice", ErrCorrupt, path, fmt.Sprintf(what, args...))

@@ -8,11 +8,10 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// commitFailed says what a failed commit of transaction id means. bbolt writes
-// and syncs all pages first and the meta page last. If the meta page is not the
-// new one, nothing happened. If it is, only the last sync failed: the new state
-// is visible, and not known to be on the disk. Going on from there would reuse
-// pages that the state on the disk still needs, so the DB stops writing.
+// commitFailed classifies the failed commit of transaction id. bbolt writes and syncs the data
+// pages first and the meta page last. If the old meta page is still current, nothing was stored.
+// Otherwise only the final sync failed: the new state is visible but may not be on disk. Further
+// commits would reuse pages that the on-disk state still needs, so the DB stops accepting writes.
 func (db *DB) commitFailed(id int, cause error) error {
 	visible := -1
 	err := db.bolt.View(func(tx *bolt.Tx) error {
@@ -26,8 +25,8 @@ func (db *DB) commitFailed(id int, cause error) error {
 		ErrUncertain, db.path, cause))
 }
 
-// markBroken makes every later Update return err (the first one, if there was
-// one before) and logs it.
+// markBroken logs err and makes every later Update return it. If the DB is already broken, the
+// first error is kept and returned.
 func (db *DB) markBroken(err error) error {
 	if !db.broken.CompareAndSwap(nil, &err) {
 		return *db.broken.Load()
@@ -36,9 +35,9 @@ func (db *DB) markBroken(err error) error {
 	return err
 }
 
-// recoverDamage returns the function to defer around everything that lets bbolt
-// read the mapped file. Panics that take says are of its making become
-// ErrCorrupt in *err, other panics go on.
+// recoverDamage returns a function to defer around any code in which bbolt reads the mapped file.
+// Panics for which isDamage returns true mark the DB broken and become ErrCorrupt in *err; other
+// panics propagate.
 func (db *DB) recoverDamage(err *error, take func(any) bool) func() {
 	before := debug.SetPanicOnFault(true)
 	return func() {
@@ -52,11 +51,11 @@ func (db *DB) recoverDamage(err *error, take func(any) bool) func() {
 	}
 }
 
-// anyPanic is for code that is all bbolt's.
+// anyPanic treats every panic as corruption. Use it where only bbolt code runs.
 func anyPanic(any) bool { return true }
 
-// damageOnly is for code that is partly the caller's: it takes memory faults
-// (an unreadable sector, a file cut short) and bbolt's own words.
+// damageOnly recognizes memory faults (an unreadable sector, a truncated file) and bbolt's own
+// panic messages. Use it where the caller's code also runs.
 func damageOnly(p any) bool {
 	switch p := p.(type) {
 	case interface{ Addr() uintptr }:

@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// From one call of Open on, nothing works any more: what is left behind must
-// open the next time, with nothing lost.
+// If all I/O fails from any system call of Open onward, the next Open succeeds and no data is lost.
 func TestOpenFailsAtEveryCall(t *testing.T) {
 	t.Parallel()
 	schema := []Migration{{"one", change}, {"two", change}}

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// contents is everything a test put into a store.
+// contents returns all test rows and log entries in the store.
 func contents(t *testing.T, db *DB) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -30,7 +30,7 @@ func contents(t *testing.T, db *DB) map[string]string {
 	return all
 }
 
-// change is a transaction that touches many pages and grows the file.
+// largeChange is a transaction that touches many pages and grows the file.
 func change(tx *Tx) error {
 	for i := range 40 {
 		if _, err := guests.Put(tx, fmt.Sprint(i), guest{Name: "new", Blob: make([]byte, 300*i)}); err != nil {
@@ -41,8 +41,8 @@ func change(tx *Tx) error {
 	return err
 }
 
-// Every system call of a commit fails in turn, for three reasons. Only a
-// failure of the very last sync leaves the outcome open, and is called so.
+// Each system call of a commit is failed in turn, with three different errors. Only a failure of
+// the final sync leaves the outcome unknown, and it is reported as ErrUncertain.
 func TestEveryCallOfACommitFails(t *testing.T) {
 	t.Parallel()
 	for _, reason := range []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT, syscall.EIO} {
@@ -58,7 +58,7 @@ func TestEveryCallOfACommitFails(t *testing.T) {
 	}
 }
 
-// failCall fails one call of a commit and returns how many there are.
+// failCall fails one system call of a commit and returns the total number of calls.
 func failCall(t *testing.T, reason syscall.Errno, fail int) int {
 	dir := memoryDir(t)
 	path := filepath.Join(dir, "test.db")
@@ -103,7 +103,7 @@ func failCall(t *testing.T, reason syscall.Errno, fail int) int {
 	return total
 }
 
-// countCalls counts the calls of the same commit when it succeeds.
+// countCalls returns the number of system calls that the same commit makes when it succeeds.
 func countCalls(t *testing.T) (calls int) {
 	db := openTest(t, filepath.Join(memoryDir(t), "count.db"))
 	put(t, db, "1", guest{Name: "old"})

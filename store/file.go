@@ -13,11 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lockPoll is how often a lock held by another process is tried again.
+// lockPollInterval is how often a lock held by another process is retried.
 const lockPoll = 20 * time.Millisecond
 
-// openLocked opens the file, creating it first where there is none, and locks
-// it. The lock belongs to the open file, so bbolt, given the same one, has it.
+// openLocked opens the file, creating it if necessary, and locks it. The flock belongs to the open
+// file description, so bbolt shares the lock when it is given the same file.
 func openLocked(path string, timeout time.Duration) (*os.File, error) {
 	deadline := time.Now().Add(timeout)
 	for {
@@ -42,8 +42,8 @@ func openLocked(path string, timeout time.Duration) (*os.File, error) {
 	}
 }
 
-// lock waits for the lock. It reports whether path still names this file: it
-// may have been replaced while we waited.
+// lock waits for the lock and reports whether path still names this file, which may have been
+// replaced during the wait.
 func lock(file *os.File, path string, deadline time.Time) (bool, error) {
 	for {
 		err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB)
@@ -78,15 +78,14 @@ func lock(file *os.File, path string, deadline time.Time) (bool, error) {
 	return err == nil && os.SameFile(info, now), nil
 }
 
-// release closes a file that bbolt may still have mapped: a mapping keeps the
-// lock alive after the close.
+// release unlocks and closes a file that bbolt may still have mapped. The explicit unlock is needed
+// because a mapping keeps the lock alive after close.
 func release(file *os.File) error {
 	return errors.Join(unix.Flock(int(file.Fd()), unix.LOCK_UN), file.Close())
 }
 
-// create makes a new, empty store and gives it its name only when it is
-// complete on the disk: a file at path is never half made. An empty file at
-// path is therefore damage, not a new store.
+// create builds an empty store in a temporary file and links it to path once it is durable. A file
+// at path is thus never partly initialized, and an empty one indicates corruption.
 func create(path string) error {
 	dir := filepath.Dir(path)
 	temp, err := os.CreateTemp(dir, tempPattern(path))
@@ -102,7 +101,7 @@ func create(path string) error {
 	// Link, not rename: the loser of a race must not replace the winner's file.
 	err = os.Link(temp.Name(), path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fs.ErrExist // the winner has removed our temporary file
+		return fs.ErrExist // the winner removed our temporary file
 	} else if err != nil {
 		return fmt.Errorf("create %s: %w", path, err)
 	}
@@ -118,11 +117,11 @@ func initialise(path string) error {
 	return errors.Join(err, b.Close())
 }
 
-// Temporary files are named after the file they become, in its directory.
+// tempPattern returns the os.CreateTemp pattern for a temporary file that will become path.
 func tempPattern(path string) string { return "." + filepath.Base(path) + ".*.tmp" }
 
-// removeStale removes temporary files that a crash left beside path. Only the
-// holder of the lock, or of the name, may call it.
+// removeStale removes the temporary files for path that a crash left behind. The caller must hold
+// the file's lock or otherwise be the only writer of path.
 func (db *DB) removeStale(path string) {
 	dir := filepath.Dir(path)
 	entries, err := os.ReadDir(dir)
@@ -137,7 +136,7 @@ func (db *DB) removeStale(path string) {
 	}
 }
 
-// syncDir makes the names in a directory durable.
+// syncDir makes a directory's entries durable.
 func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// smallDisk is a file system of its own with little space.
+// smallDisk mounts a tmpfs of the given size and returns its path.
 func smallDisk(t *testing.T, size string) string {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -28,7 +28,7 @@ func smallDisk(t *testing.T, size string) string {
 	return dir
 }
 
-// fill takes all space that is left.
+// fill uses up the remaining free space with a file, and returns the file's path.
 func fill(t *testing.T, dir string) string {
 	t.Helper()
 	path := filepath.Join(dir, "filler")
@@ -49,7 +49,7 @@ func TestFullDisk(t *testing.T) {
 	dir := smallDisk(t, "1m")
 	path := filepath.Join(dir, "test.db")
 	db := openTest(t, path)
-	// Write until it is full, many rows in a transaction, large and small.
+	// Write transactions with large and small rows until the disk is full.
 	var before map[string]string
 	var err error
 	n := 0
@@ -68,7 +68,7 @@ func TestFullDisk(t *testing.T) {
 	if n < 10 {
 		t.Errorf("full after %d transactions", n)
 	}
-	for range 3 { // it stays full, readable and whole
+	for range 3 { // the store stays readable and consistent while the disk is full
 		filler := fill(t, dir)
 		if !reflect.DeepEqual(contents(t, db), before) {
 			t.Fatal("the failed transaction is there, in part or whole")
@@ -88,7 +88,7 @@ func TestFullDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// It opens on a full disk too, and goes on once there is space.
+	// The store also opens on a full disk, and accepts writes again once there is space.
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +107,7 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// An upgrade that cannot make its backup does not begin.
+// No migration runs if the backup before it cannot be written.
 func TestFullDiskBeforeAMigration(t *testing.T) {
 	dir := smallDisk(t, "1m")
 	path := filepath.Join(dir, "test.db")

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// guest stands for a record of another package.
+// guest is a stand-in for another package's record type.
 type guest struct {
 	Name  string
 	CPUs  int
@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// openTest opens a store; the test ends in a full check of it.
+// openTest opens a store and runs a full consistency check when the test ends.
 func openTest(t *testing.T, path string, schema ...Migration) *DB {
 	t.Helper()
 	db, err := Open(path, Options{Schema: schema, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
@@ -83,7 +83,7 @@ func get(t *testing.T, db *DB, key string) (row Row[guest]) {
 	return row
 }
 
-// wantErr checks the sentinel and that the message says all the given things.
+// wantErr checks that err wraps want and that its message contains every fragment.
 func wantErr(t *testing.T, err, want error, says ...string) {
 	t.Helper()
 	if !errors.Is(err, want) {
@@ -96,7 +96,7 @@ func wantErr(t *testing.T, err, want error, says ...string) {
 	}
 }
 
-// sweep removes the directories of test processes that were killed.
+// removeStaleDirs removes the directories left by killed test processes.
 func sweep() {
 	left, _ := filepath.Glob("/dev/shm/store-test-*-*")
 	for _, dir := range left {
@@ -110,8 +110,8 @@ func sweep() {
 	}
 }
 
-// memoryDir is a directory where syncs cost nothing, for tests that open
-// thousands of files and do not test syncs.
+// memoryDir returns a tmpfs directory, for tests that open thousands of files and do not test
+// syncs.
 func memoryDir(t testing.TB) string {
 	t.Helper()
 	sweep()

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// holder names the process that has the lock, as well as the kernel tells: in
-// a container it may be out of sight.
+// describeLockHolder describes the process that holds the file's lock, as far as /proc shows it. In
+// a container the holder may be invisible.
 func holder(file *os.File) string {
 	const unknown = "another vmctl process"
 	var st unix.Stat_t
@@ -35,8 +35,9 @@ func holder(file *os.File) string {
 	return fmt.Sprintf("%s (pid %s: %.80s)", unknown, pid, words)
 }
 
-// holderIn finds the line of /proc/locks for a file ("major:minor:inode"), as in
-// "1: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF", and returns its pid.
+// findLockPID returns the holder's PID from the /proc/locks line for a file ID
+// ("major:minor:inode"), or "". Such a line looks like "1: FLOCK ADVISORY WRITE 1234 fe:00:5678 0
+// EOF".
 func holderIn(lines *bufio.Scanner, id string) string {
 	for lines.Scan() {
 		f := strings.Fields(lines.Text())

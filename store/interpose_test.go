@@ -11,29 +11,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// call is one system call that changes a file, caught before the kernel does it.
+// call is a file-modifying system call, intercepted before the kernel executes it.
 type call struct {
 	nr     int
-	data   []byte // of a write
-	offset int64  // of a write; the size for ftruncate
+	data   []byte // for a write
+	offset int64  // write offset, or the size for ftruncate
 }
 
 func (c call) sync() bool { return c.nr == unix.SYS_FDATASYNC || c.nr == unix.SYS_FSYNC }
 
 var caught = []uint32{unix.SYS_PWRITE64, unix.SYS_FDATASYNC, unix.SYS_FSYNC, unix.SYS_FTRUNCATE}
 
-// interpose runs fn on a thread of its own and asks decide about each of its
-// calls in order, before it happens. A nonzero error is returned to the caller
-// instead of doing the call. The kernel's seccomp notification does the
-// catching, so what is seen is what bbolt really asks of the system. (A signal
-// of the Go scheduler does not interrupt a call once it was asked about.)
+// interpose runs fn on its own thread and passes each intercepted system call to decide before it
+// executes. If decide returns a nonzero errno, the call fails with it instead. Interception uses
+// seccomp user notification, so it shows bbolt's real system calls. Go's preemption signals do not
+// interrupt a call once its notification has been received.
 func interpose(t *testing.T, decide func(call) syscall.Errno, fn func()) {
 	t.Helper()
 	listener := make(chan int)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // never unlocked: the thread, and its filter, end with fn
+		runtime.LockOSThread() // never unlocked, so the thread and its filter exit with fn
 		fd, err := installFilter()
 		if err != nil {
 			t.Errorf("seccomp: %v", err)
@@ -55,7 +54,7 @@ func interpose(t *testing.T, decide func(call) syscall.Errno, fn func()) {
 }
 
 func installFilter() (int, error) {
-	program := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}} // the number of the call
+	program := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}} // load the system call number
 	for i, nr := range caught {
 		program = append(program, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: nr, Jt: uint8(len(caught) - i)})
 	}
@@ -107,7 +106,7 @@ func serve(t *testing.T, fd int, done <-chan struct{}, decide func(call) syscall
 		}
 		var n notification
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&n))); errno != 0 {
-			continue // the caller was interrupted and asks again
+			continue // the caller was interrupted and will retry
 		}
 		r := response{id: n.id}
 		if errno := decide(readCall(t, n)); errno != 0 {

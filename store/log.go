@@ -6,9 +6,8 @@ import (
 	"iter"
 )
 
-// Log is a named append-only sequence of records of type T, numbered from 1.
-// Numbers go on after a Trim and are never used twice. A Log is a plain value
-// and holds no state.
+// Log is a named append-only sequence of records of type T, numbered from 1. Sequence numbers are
+// never reused, even after Trim. A Log is a stateless handle.
 type Log[T any] struct {
 	bucket []byte
 }
@@ -19,12 +18,12 @@ type Entry[T any] struct {
 	Value T
 }
 
-// NewLog names a log. Two logs of one name are the same log.
+// NewLog returns a handle for the named log. Handles with the same name refer to the same log.
 func NewLog[T any](name string) Log[T] {
 	return Log[T]{bucket: []byte(logPrefix + name)}
 }
 
-// Append adds a record and returns its number.
+// Append adds a record and returns its sequence number.
 func (l Log[T]) Append(tx *Tx, value T) (uint64, error) {
 	b, err := tx.write(l.bucket)
 	if err != nil {
@@ -35,7 +34,7 @@ func (l Log[T]) Append(tx *Tx, value T) (uint64, error) {
 		return 0, fmt.Errorf("append to %s: %w", name(l.bucket), err)
 	}
 	key := seqKey(seq)
-	b.FillPercent = 1 // nothing is put in between later
+	b.FillPercent = 1 // append-only, so pages can be filled completely
 	record, err := encodeRecord(l.bucket, key, stamp{revision: seq}, value)
 	if err != nil {
 		return 0, err
@@ -46,9 +45,8 @@ func (l Log[T]) Append(tx *Tx, value T) (uint64, error) {
 	return seq, nil
 }
 
-// Since returns the entries after number seq, oldest first, at most limit of
-// them (all if limit <= 0). A first entry beyond seq+1 tells that those
-// between were trimmed or removed.
+// Since returns up to limit entries after seq, oldest first, or all of them if limit <= 0. If the
+// first entry is beyond seq+1, the entries in between were trimmed or removed.
 func (l Log[T]) Since(tx *Tx, seq uint64, limit int) ([]Entry[T], error) {
 	var entries []Entry[T]
 	if seq+1 == 0 {
@@ -67,7 +65,7 @@ func (l Log[T]) Since(tx *Tx, seq uint64, limit int) ([]Entry[T], error) {
 	return entries, nil
 }
 
-// Last returns the newest entry, or ErrNotFound when there is none.
+// Last returns the newest entry, or ErrNotFound if the log is empty.
 func (l Log[T]) Last(tx *Tx) (Entry[T], error) {
 	for e, err := range l.Backward(tx) {
 		return e, err
@@ -75,8 +73,8 @@ func (l Log[T]) Last(tx *Tx) (Entry[T], error) {
 	return Entry[T]{}, fmt.Errorf("%s is empty: %w", name(l.bucket), ErrNotFound)
 }
 
-// Backward yields the entries newest first, to look for the start of a time
-// range. A damaged entry comes with an error and its number.
+// Backward yields the entries newest first, for example to find the start of a time range. A
+// damaged entry is yielded with its sequence number and an error.
 func (l Log[T]) Backward(tx *Tx) iter.Seq2[Entry[T], error] {
 	return func(yield func(Entry[T], error) bool) {
 		for key, raw := range tx.descend(l.bucket) {
@@ -87,14 +85,13 @@ func (l Log[T]) Backward(tx *Tx) iter.Seq2[Entry[T], error] {
 	}
 }
 
-// Trim removes the oldest entries until keep are left and returns how many it
-// removed.
+// Trim removes the oldest entries until at most keep remain, and returns the number removed.
 func (l Log[T]) Trim(tx *Tx, keep int) (int, error) {
 	b, err := tx.write(l.bucket)
 	if err != nil {
 		return 0, err
 	}
-	count := 0 // Remove leaves gaps, so the numbers do not tell
+	count := 0 // counted, because Remove leaves gaps in the sequence
 	cursor := b.Cursor()
 	for key, _ := cursor.First(); key != nil; key, _ = cursor.Next() {
 		count++
@@ -114,7 +111,7 @@ func (l Log[T]) Trim(tx *Tx, keep int) (int, error) {
 	return len(old), nil
 }
 
-// Remove removes the entry of a number, if it is there.
+// Remove deletes the entry with the given sequence number, if it exists.
 func (l Log[T]) Remove(tx *Tx, seq uint64) error {
 	b, err := tx.write(l.bucket)
 	if err != nil {
@@ -140,7 +137,7 @@ func (l Log[T]) entry(key, raw []byte) (Entry[T], error) {
 	return e, nil
 }
 
-// seqOf is the number in a key of the log, 0 for none.
+// seqOf returns the sequence number in a log key, or 0 if the key is malformed.
 func seqOf(key []byte) uint64 {
 	if len(key) != 8 {
 		return 0

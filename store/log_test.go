@@ -84,7 +84,7 @@ func TestLog(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Numbers go on over an empty log and a restart.
+	// Sequence numbers continue after the log is emptied and the store reopened.
 	db = openTest(t, path)
 	update(t, db, func(tx *Tx) error {
 		if seq, err := events.Append(tx, "event 11"); err != nil || seq != 11 {

@@ -15,26 +15,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const sector = 512 // what a disk writes as a whole or not at all
+const sector = 512 // the unit that a disk writes atomically
 
-// event is a call on the file in the order issued, or the return of an Update.
+// event is a system call on the file or, if ack is set, the return of an Update.
 type event struct {
 	call
 	ack  bool
-	lost bool // its sync failed: the kernel calls it clean and never writes it again
+	lost bool // its sync failed; the kernel marks it clean and never writes it
 }
 
-// recording is a run of a store: what the disk was asked, and all states.
+// recording holds the system calls and committed states of a store's run.
 type recording struct {
-	base   image               // the file before, all of it on the disk
+	base   image               // the fully synced file before the run
 	states []map[string]string // contents after each transaction
 
 	mu     sync.Mutex
 	events []event
-	kill   bool // the next sync after a meta page does not happen
+	kill   bool // fail the next sync that follows a meta page write
 }
 
-// image is a file: data, and nothing but zeros from there to size.
+// image is a file's content: data, followed by zeros up to size.
 type image struct {
 	data []byte
 	size int64
@@ -42,14 +42,13 @@ type image struct {
 
 func (m image) clone() image { return image{bytes.Clone(m.data), m.size} }
 
-// TestPowerCut records the real sequence of calls of two sessions, cuts the
-// power at every one of them, and opens what the disk may then hold: all that
-// was synced, and of the rest every prefix torn at each sector, and random
-// subsets of sectors, since a disk may reorder between two syncs.
+// The store survives a power cut at any system call. The test records two sessions and opens every
+// image that the disk could hold: all synced data plus each prefix of the rest, torn at each
+// sector, and random subsets of sectors, since a disk may reorder writes between syncs.
 //
-// The first session ends with a failed sync of its last meta page, so the
-// second one begins on a state that is only in the page cache. The race detector
-// sees one in seven of the images; make sim-long opens all.
+// The first session ends with a failed sync of its last meta page, so the second starts from a
+// state that is only in the page cache. Under the race detector only one image in seven is checked;
+// make sim-long checks all.
 func TestPowerCut(t *testing.T) {
 	t.Parallel()
 	r := record(t)
@@ -104,7 +103,7 @@ func TestPowerCut(t *testing.T) {
 
 func sectors(e event) int { return len(e.data) / sector }
 
-// apply does a call on an image: the sectors that keep says, all if it is nil.
+// apply applies a call to an image. It writes the sectors that keep selects, or all if keep is nil.
 func apply(m image, e event, keep func(s int) bool) image {
 	if e.nr == unix.SYS_FTRUNCATE && (keep == nil || keep(0)) {
 		m.size = max(m.size, e.offset)
@@ -122,8 +121,8 @@ func apply(m image, e event, keep func(s int) bool) image {
 	return m
 }
 
-// check opens an image: it must hold one of the states from the last
-// acknowledged one on, be consistent, and take writes.
+// check opens an image, which must be consistent, accept writes, and hold the last acknowledged
+// state or a later one.
 func (r *recording) check(t *testing.T, path string, m image, acked int, what string) {
 	t.Helper()
 	if err := os.WriteFile(path, m.data, 0o600); err != nil {
@@ -156,7 +155,7 @@ func (r *recording) check(t *testing.T, path string, m image, acked int, what st
 	}
 }
 
-// record runs the two sessions.
+// record runs and records the two sessions.
 func record(t *testing.T) *recording {
 	path := filepath.Join(memoryDir(t), "recorded.db")
 	db := openTest(t, path)
@@ -172,7 +171,7 @@ func record(t *testing.T) *recording {
 	r.base = image{data, int64(len(data))}
 	interpose(t, r.decide, func() {
 		r.session(t, path, 0, 14)
-		// It has no acknowledgement of its own: the next one speaks for both.
+		// This transaction is not acknowledged itself; the next acknowledgement covers it.
 		db := openTest(t, path)
 		r.setKill(true)
 		wantErr(t, db.Update(func(tx *Tx) error { return work(tx, 14) }), ErrUncertain)
@@ -204,7 +203,7 @@ func (r *recording) setKill(on bool) {
 	r.kill = on
 }
 
-// acknowledge notes that the caller of Update now relies on this state.
+// acknowledge records that Update has returned, so the state must now be durable.
 func (r *recording) acknowledge(state map[string]string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -215,7 +214,7 @@ func (r *recording) acknowledge(state map[string]string) {
 func (r *recording) session(t *testing.T, path string, from, to int) {
 	db := openTest(t, path)
 	if now := contents(t, db); !maps.Equal(now, r.states[len(r.states)-1]) {
-		r.acknowledge(now) // what the session that was killed left
+		r.acknowledge(now) // left by the session whose sync failed
 	}
 	for i := from; i < to; i++ {
 		update(t, db, func(tx *Tx) error { return work(tx, i) })
@@ -226,7 +225,8 @@ func (r *recording) session(t *testing.T, path string, from, to int) {
 	}
 }
 
-// work is the i-th transaction: small ones, ones of several pages, deletes.
+// runTransaction performs the i-th transaction of a mix of small writes, multi-page writes and
+// deletes.
 func work(tx *Tx, i int) error {
 	for j := range i%4 + 1 {
 		g := guest{Name: fmt.Sprint(i), Blob: bytes.Repeat([]byte{byte(i)}, (i*977+j*313)%6000)}

@@ -9,9 +9,9 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// A record is: format byte, CRC-32C (big endian) over bucket, key and body, and
-// the body: msgpack revision, epoch, value. Structs are msgpack maps, so a field
-// a reader does not know is skipped and one the writer did not know is zero.
+// A record consists of a format byte, a big-endian CRC-32C over bucket, key and body, and the body.
+// The body is the revision, epoch and value in msgpack. Structs are encoded as maps, so a reader
+// skips unknown fields and leaves missing fields zero.
 const (
 	recordFormat = 1
 	recordHeader = 5
@@ -19,7 +19,7 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// stamp is what the store itself knows of a record.
+// stamp is the metadata that the store adds to each record.
 type stamp struct {
 	revision uint64
 	epoch    uint64
@@ -33,7 +33,7 @@ func encodeRecord(bucket, key []byte, s stamp, value any) ([]byte, error) {
 	enc.Reset(&buf)
 	enc.UseCompactInts(true)
 	enc.SetSortMapKeys(true)
-	// Writes to a bytes.Buffer do not fail; only a value can be at fault.
+	// Writes to a bytes.Buffer cannot fail, so only encoding the value can.
 	_ = enc.EncodeUint(s.revision)
 	_ = enc.EncodeUint(s.epoch)
 	if err := enc.Encode(value); err != nil {
@@ -45,8 +45,8 @@ func encodeRecord(bucket, key []byte, s stamp, value any) ([]byte, error) {
 	return raw, nil
 }
 
-// decodeRecord fills value (a pointer; nil to check and read the stamp only).
-// Nothing in value refers to raw, which is only valid in its transaction.
+// decodeRecord verifies raw and decodes it into value, which is a pointer, or nil to read only the
+// stamp. The decoded value does not alias raw, which is valid only during its transaction.
 func decodeRecord(bucket, key, raw []byte, value any) (stamp, error) {
 	var s stamp
 	if len(raw) < recordHeader {
@@ -66,9 +66,9 @@ func decodeRecord(bucket, key, raw []byte, value any) (stamp, error) {
 	return s, nil
 }
 
-// decodeBody also makes an error of a panic: msgpack panics on some values
-// that do not fit, such as nil for a time.Time, which a version that changed
-// the type of a field may well have written.
+// decodeBody decodes a record's body and converts panics to errors. msgpack panics on some type
+// mismatches, such as nil for a time.Time, which a version with a different field type may have
+// written.
 func decodeBody(body []byte, value any) (s stamp, err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -86,7 +86,7 @@ func decodeBody(body []byte, value any) (s stamp, err error) {
 }
 
 func checksum(bucket, key, body []byte) uint32 {
-	var length [8]byte // of bucket and key: their border must not move
+	var length [8]byte // lengths of bucket and key, so that their boundary is covered
 	binary.BigEndian.PutUint32(length[:4], uint32(len(bucket)))
 	binary.BigEndian.PutUint32(length[4:], uint32(len(key)))
 	sum := crc32.Checksum(length[:], castagnoli)
@@ -96,13 +96,13 @@ func checksum(bucket, key, body []byte) uint32 {
 	return sum
 }
 
-// Buckets of tables and logs are told apart by their first bytes.
+// Bucket name prefixes distinguish tables from logs.
 const (
 	tablePrefix = "table/"
 	logPrefix   = "log/"
 )
 
-// name is a bucket in words: "table guests".
+// describeBucket returns a bucket's name for messages, such as "table guests".
 func name(bucket []byte) string {
 	return string(bytes.Replace(bucket, []byte("/"), []byte(" "), 1))
 }

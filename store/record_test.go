@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// What a newer vmctl adds to a record, an older one skips; what it lacks is zero.
+// An older reader skips fields that a newer version added, and a newer reader leaves missing fields
+// zero.
 func TestFieldsOfOtherVersions(t *testing.T) {
 	type inner struct{ A, B int }
 	type older struct {
@@ -55,7 +56,7 @@ func TestEqualValuesHaveEqualRecords(t *testing.T) {
 	}
 }
 
-// Every single flipped bit is noticed, in the record and in where it is.
+// Every single-bit error in the record, its key or its bucket name is detected.
 func TestRecordDamage(t *testing.T) {
 	bucket, key := []byte("table/guests"), []byte("web")
 	raw, err := encodeRecord(bucket, key, stamp{7, 8}, guest{Name: "web", Blob: []byte("0123456789")})
@@ -87,8 +88,8 @@ type fuzzed struct {
 	Float float32
 }
 
-// FuzzDecodeRecord gives bodies their right checksum, so the msgpack decoder
-// sees them too.
+// FuzzDecodeRecord also fixes up the checksum of each input, so that the input reaches the msgpack
+// decoder.
 func FuzzDecodeRecord(f *testing.F) {
 	bucket, key := []byte("table/t"), []byte("k")
 	whole := fuzzed{guest: guest{Name: "n", Notes: map[string]string{"a": "b"}}, When: time.Unix(1, 2), Any: []any{1, "x", nil},

@@ -7,8 +7,8 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// ascend yields keys and raw records from a key on. The caller may write to
-// the bucket meanwhile. A nil key means that the transaction has ended.
+// ascend yields keys and raw records in order, starting at from. The caller may write to the bucket
+// during iteration. A nil key means that the transaction has ended.
 func (tx *Tx) ascend(bucket, from []byte) iter.Seq2[[]byte, []byte] {
 	return tx.walk(bucket, func(c *bolt.Cursor) ([]byte, []byte) { return c.Seek(from) }, func(c *bolt.Cursor, last []byte) ([]byte, []byte) {
 		k, v := c.Seek(last)
@@ -19,7 +19,7 @@ func (tx *Tx) ascend(bucket, from []byte) iter.Seq2[[]byte, []byte] {
 	}, (*bolt.Cursor).Next)
 }
 
-// descend yields keys and raw records from the last one down.
+// descend is like ascend, but starts at the last key and goes backward.
 func (tx *Tx) descend(bucket []byte) iter.Seq2[[]byte, []byte] {
 	return tx.walk(bucket, (*bolt.Cursor).Last, func(c *bolt.Cursor, last []byte) ([]byte, []byte) {
 		if k, _ := c.Seek(last); k == nil {
@@ -29,8 +29,8 @@ func (tx *Tx) descend(bucket []byte) iter.Seq2[[]byte, []byte] {
 	}, (*bolt.Cursor).Prev)
 }
 
-// walk moves a cursor. bbolt's cursor does not survive a write to its bucket,
-// so in a writable transaction it finds its place again for every step.
+// walk iterates with a cursor. A write to the bucket invalidates bbolt's cursor, so in a write
+// transaction every step uses reseek instead of next.
 func (tx *Tx) walk(bucket []byte, first func(*bolt.Cursor) ([]byte, []byte),
 	again func(c *bolt.Cursor, last []byte) ([]byte, []byte), next func(*bolt.Cursor) ([]byte, []byte),
 ) iter.Seq2[[]byte, []byte] {

@@ -9,15 +9,14 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Migration takes the file from one schema version to the next. It runs once
-// per file, in one transaction together with the new version number, on new
-// files too.
+// Migration upgrades the file by one schema version. It runs once per file, including new files, in
+// the same transaction that stores the new version number.
 type Migration struct {
-	Name string // for the log: "split node out of guest"
+	Name string // for the log, such as "split node out of guest"
 	Run  func(*Tx) error
 }
 
-// fileFormat is how this package lays out its buckets and records.
+// fileFormat is the version of this package's bucket and record layout.
 const fileFormat = 1
 
 var (
@@ -26,8 +25,8 @@ var (
 	schemaKey    = []byte("schema")
 )
 
-// upgrade refuses a file of a newer version before anything is written, and
-// runs the migrations an older one lacks, after a backup.
+// upgrade rejects a file of a newer version before anything is written. For an older file, it takes
+// a backup and then runs the pending migrations.
 func (db *DB) upgrade(schema []Migration, current meta) error {
 	version, empty, err := db.version()
 	if err != nil {
@@ -66,8 +65,7 @@ func (db *DB) upgrade(schema []Migration, current meta) error {
 
 func backupName(path string, version int) string { return fmt.Sprintf("%s.v%d.bak", path, version) }
 
-// version reads the schema version of the file, and whether nothing was ever
-// stored in it.
+// version returns the file's schema version, and whether the file has never held a table or log.
 func (db *DB) version() (version int, empty bool, err error) {
 	err = db.View(func(tx *Tx) error {
 		b := tx.bolt.Bucket(systemBucket)
@@ -103,12 +101,10 @@ func setVersion(tx *bolt.Tx, version int) error {
 	return b.Put(schemaKey, []byte(strconv.Itoa(version)))
 }
 
-// settle makes the state we see the state on the disk. A process killed, or
-// told of an I/O error, between the write of its meta page and the end of its
-// sync leaves a state that is only in the page cache. The first commit after
-// that reuses pages of the state before, which may be the one on the disk. The
-// page is written again and not only synced: after a failed sync the kernel
-// calls it clean.
+// syncMetaPage makes the visible state durable. A process that was killed, or got an I/O error,
+// between writing its meta page and syncing it leaves a state that exists only in the page cache.
+// The next commit would reuse pages of the previous state, which may be the one on disk. The page
+// is rewritten and not just synced, because the kernel marks it clean after a failed sync.
 func (db *DB) settle(current meta) error {
 	page := make([]byte, pageSize)
 	offset := int64(current.slot) * pageSize

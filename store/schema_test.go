@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// step is a migration that adds a row named after it.
+// step returns a migration that adds a row with the migration's name.
 func step(name string) Migration {
 	return Migration{name, func(tx *Tx) error {
 		_, err := guests.Create(tx, name, guest{Name: name})
@@ -48,7 +48,7 @@ func TestMigrations(t *testing.T) {
 		t.Error("a backup of a new file")
 	}
 
-	// Two more: each runs once, in order, after one backup.
+	// Two further migrations each run once, in order, after a single backup.
 	for range 2 {
 		db = openTest(t, path, step("1"), step("2"), step("3"))
 		if got := keys(t, db); got != "1 2 3 own" {
@@ -72,7 +72,7 @@ func TestAFailedMigrationChangesNothing(t *testing.T) {
 	bad := Migration{"spoil", func(tx *Tx) error { return errors.Join(guests.Delete(tx, "1"), boom) }}
 	_, err := Open(path, Options{Schema: []Migration{step("1"), step("2"), bad}})
 	wantErr(t, err, boom, "migration 3", "spoil", "version 2", path)
-	// The file is free again, at the version of the last good one.
+	// The file is unlocked and at the version of the last successful migration.
 	db := openTest(t, path, step("1"), step("2"))
 	if got := keys(t, db); got != "1 2" {
 		t.Errorf("rows %s", got)
@@ -120,8 +120,8 @@ func TestANewerFormatIsRefused(t *testing.T) {
 	wantErr(t, err, ErrSchema, "file format is 2")
 }
 
-// TestNoBackupOfVotes: what a backup has forgotten could let a guest run twice, so nobody
-// is sent to one.
+// The corruption error advises against restoring a backup, whose missing votes could let a guest
+// run twice.
 func TestNoBackupOfVotes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "test.db")
 	if err := os.WriteFile(path, bytes.Repeat([]byte("no database "), 4096), 0o600); err != nil {

@@ -7,19 +7,17 @@ import (
 	"strings"
 )
 
-// Table is a named set of records of type T, by key, in key order. The zero
-// value of every field must be what an older writer, who did not know the
-// field, would have meant. A Table is a plain value and holds no state.
+// Table is a named set of records of type T, ordered by key. The zero value of each field of T must
+// mean what an older writer without that field intended. A Table is a stateless handle.
 type Table[T any] struct {
 	bucket []byte
 }
 
-// Only is the key of a table with one row.
+// SingletonKey is the key used in tables that have a single row.
 const Only = "this"
 
-// Row is one record. Revision changes with every write and is never used
-// twice in the life of the file. Epoch is the highest given to PutEpoch since
-// the row was created.
+// Row is one record of a table. Revision changes with every write and is never reused in the life
+// of the file. Epoch is the highest value passed to PutEpoch since the row was created.
 type Row[T any] struct {
 	Key      string
 	Value    T
@@ -27,7 +25,8 @@ type Row[T any] struct {
 	Epoch    uint64
 }
 
-// NewTable names a table. Two tables of one name are the same table.
+// NewTable returns a handle for the named table. Handles with the same name refer to the same
+// table.
 func NewTable[T any](name string) Table[T] {
 	return Table[T]{bucket: []byte(tablePrefix + name)}
 }
@@ -60,13 +59,13 @@ func (t Table[T]) missing(key string) error {
 	return fmt.Errorf("%s has no %q: %w", name(t.bucket), key, ErrNotFound)
 }
 
-// Put creates or replaces a row, keeps its epoch, and returns its revision.
+// Put creates or replaces a row and returns its new revision. The row's epoch is unchanged.
 func (t Table[T]) Put(tx *Tx, key string, value T) (uint64, error) {
 	return tx.put(t.bucket, key, value, func(stamp, bool, *uint64) error { return nil })
 }
 
-// PutEpoch is Put under an epoch: ErrStaleEpoch if the row has a higher one,
-// else the row takes this one.
+// PutEpoch is like Put, but also sets the row's epoch. It fails with ErrStaleEpoch if the row has a
+// higher one.
 func (t Table[T]) PutEpoch(tx *Tx, key string, value T, epoch uint64) (uint64, error) {
 	return tx.put(t.bucket, key, value, func(old stamp, _ bool, store *uint64) error {
 		if old.epoch > epoch {
@@ -77,7 +76,7 @@ func (t Table[T]) PutEpoch(tx *Tx, key string, value T, epoch uint64) (uint64, e
 	})
 }
 
-// Create is Put of a row that must not exist, else ErrConflict.
+// Create is like Put, but fails with ErrConflict if the row exists.
 func (t Table[T]) Create(tx *Tx, key string, value T) (uint64, error) {
 	return tx.put(t.bucket, key, value, func(old stamp, exists bool, _ *uint64) error {
 		if exists {
@@ -87,7 +86,7 @@ func (t Table[T]) Create(tx *Tx, key string, value T) (uint64, error) {
 	})
 }
 
-// Remove is Delete of a row that may not exist.
+// Remove is like Delete, but a missing row is not an error.
 func (t Table[T]) Remove(tx *Tx, key string) error {
 	err := t.Delete(tx, key)
 	if errors.Is(err, ErrNotFound) {
@@ -96,22 +95,22 @@ func (t Table[T]) Remove(tx *Tx, key string) error {
 	return err
 }
 
-// Delete removes a row, or returns ErrNotFound. The row's epoch is forgotten
-// with it: where a stale owner must stay fenced, keep the row and mark it.
+// Delete removes a row, or returns ErrNotFound. The row's epoch is lost with it. If a stale owner
+// must stay fenced, keep the row as a tombstone instead.
 func (t Table[T]) Delete(tx *Tx, key string) error {
 	b, err := tx.write(t.bucket)
 	if err != nil {
 		return err
 	}
-	// A damaged row is deleted too: it is the way out.
+	// The row is not decoded, so that a damaged row can be deleted.
 	if key == "" || b.Get([]byte(key)) == nil {
 		return t.missing(key)
 	}
 	return b.Delete([]byte(key))
 }
 
-// List returns all rows whose key begins with prefix, in key order. It fails
-// on the first damaged row; use Prefix to get past one.
+// List returns all rows whose key begins with prefix, in key order. It fails at the first damaged
+// row; use Prefix to skip damaged rows.
 func (t Table[T]) List(tx *Tx, prefix string) ([]Row[T], error) {
 	var rows []Row[T]
 	for row, err := range t.Prefix(tx, prefix) {
@@ -123,8 +122,8 @@ func (t Table[T]) List(tx *Tx, prefix string) ([]Row[T], error) {
 	return rows, nil
 }
 
-// Prefix yields the rows whose key begins with prefix. A damaged row comes
-// with an error and its key, and the next rows follow.
+// Prefix yields the rows whose key begins with prefix. A damaged row is yielded with its key and an
+// error, and iteration continues.
 func (t Table[T]) Prefix(tx *Tx, prefix string) iter.Seq2[Row[T], error] {
 	return func(yield func(Row[T], error) bool) {
 		for key, raw := range tx.ascend(t.bucket, []byte(prefix)) {

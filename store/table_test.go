@@ -17,7 +17,7 @@ func TestRowsKeepAllTheirFields(t *testing.T) {
 	want := guest{Name: "web", CPUs: 4, Disks: []string{"a", "b"}, Notes: map[string]string{"k": "v"}, Blob: []byte{0, 255}}
 	revision := put(t, db, "web", want)
 	row := get(t, db, "web")
-	// After the transaction: nothing may point into the mapped file.
+	// The transaction has ended, so the row must not alias the mapped file.
 	if row.Key != "web" || !reflect.DeepEqual(row.Value, want) || row.Revision != revision || row.Epoch != 0 {
 		t.Errorf("got %+v", row)
 	}
@@ -30,7 +30,7 @@ func TestWrites(t *testing.T) {
 		name  string
 		write func(tx *Tx, revision uint64) error
 		want  error
-		value int // of x afterwards, 0 if gone
+		value int // x's value afterwards; 0 if deleted
 		epoch uint64
 	}{
 		{"put replaces and keeps the epoch", func(tx *Tx, r uint64) error { _, err := table.Put(tx, "x", 2); return err }, nil, 2, 5},
@@ -163,7 +163,7 @@ func TestList(t *testing.T) {
 	}
 }
 
-// Rows may be deleted and written while they are walked over.
+// Rows can be deleted and written during iteration.
 func TestWritesInsideARange(t *testing.T) {
 	db := newTest(t)
 	table := NewTable[string]("t")
@@ -203,7 +203,7 @@ func TestADamagedRowHidesNoOther(t *testing.T) {
 	for _, key := range []string{"a", "b", "c"} {
 		put(t, db, key, guest{Name: key})
 	}
-	// Swap two valid records: each has a good checksum, for another key.
+	// Copy a valid record to another key, for which its checksum is wrong.
 	update(t, db, func(tx *Tx) error {
 		b := tx.bolt.Bucket(guests.bucket)
 		return b.Put([]byte("b"), slices.Clone(b.Get([]byte("a"))))

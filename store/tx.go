@@ -8,14 +8,14 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 )
 
-// Tx is a running transaction. It is only valid inside the function given to
-// View or Update, and only on its goroutine.
+// Tx is an open transaction. It is valid only inside the function passed to View or Update, and
+// only on that function's goroutine.
 type Tx struct {
 	bolt  *bolt.Tx
-	wrote bool // or may have
+	wrote bool // a bucket was opened for writing
 }
 
-// read returns a bucket, nil where nothing was ever written to it.
+// read returns a bucket, or nil if it was never written to.
 func (tx *Tx) read(bucket []byte) (*bolt.Bucket, error) {
 	if tx.bolt == nil {
 		return nil, fmt.Errorf("read %s: transaction %w", name(bucket), ErrClosed)
@@ -23,7 +23,7 @@ func (tx *Tx) read(bucket []byte) (*bolt.Bucket, error) {
 	return tx.bolt.Bucket(bucket), nil
 }
 
-// write returns a bucket to write to.
+// write returns a bucket for writing, and creates it if necessary.
 func (tx *Tx) write(bucket []byte) (*bolt.Bucket, error) {
 	if tx.bolt == nil {
 		return nil, fmt.Errorf("write %s: transaction %w", name(bucket), ErrClosed)
@@ -39,7 +39,7 @@ func (tx *Tx) write(bucket []byte) (*bolt.Bucket, error) {
 	return b, nil
 }
 
-// nextRevision takes a number off the counter of the whole file.
+// nextRevision increments and returns the file-wide revision counter.
 func (tx *Tx) nextRevision() (uint64, error) {
 	b := tx.bolt.Bucket(systemBucket)
 	if b == nil {
@@ -48,8 +48,8 @@ func (tx *Tx) nextRevision() (uint64, error) {
 	return b.NextSequence()
 }
 
-// put stores value under key when check agrees with what is there. check may
-// change the epoch to store; it starts as the stored one.
+// put stores value under key if check accepts the existing record. check may change the epoch to
+// store, which defaults to the existing one.
 func (tx *Tx) put(bucket []byte, key string, value any, check func(old stamp, exists bool, epoch *uint64) error) (uint64, error) {
 	b, err := tx.write(bucket)
 	if err != nil {

@@ -9,16 +9,15 @@ import (
 	"os"
 )
 
-// bbolt maps its file and follows the page numbers and offsets in it without
-// looking: a damaged one is a memory fault or an endless recursion that takes
-// the process down. verify walks the same structure with plain reads and
-// checks every number before it is used. It covers what could crash or mislead
-// bbolt; pages that are merely lost harm nothing.
+// bbolt maps its file and follows page numbers and offsets without validating them, so a damaged
+// one crashes the process with a memory fault or unbounded recursion. verify walks the same
+// structure with plain reads and checks every number before using it. It detects whatever could
+// crash or mislead bbolt; leaked pages are harmless and ignored.
 
 const (
 	boltMagic   = 0xED0CDAED
 	boltVersion = 2
-	metaLen     = 64 // of the fields after the page header
+	metaLen     = 64 // size of the fields after the page header
 	headerLen   = 16
 	elementLen  = 16
 
@@ -27,17 +26,17 @@ const (
 	flagFreelist = 0x10
 )
 
-var order = binary.NativeEndian // bbolt stores its pages as they are in memory
+var order = binary.NativeEndian // bbolt writes pages in host byte order
 
-// meta is the valid meta page with the highest transaction number.
+// meta is the valid meta page with the highest transaction ID.
 type meta struct {
 	slot         int
 	pageSize     uint32
 	root         uint64
 	freelist     uint64
-	pages        uint64 // first page never used
+	pages        uint64 // high-water mark: the first page never used
 	txid         uint64
-	otherDamaged bool // the other meta page is not valid
+	otherDamaged bool // the other meta page is invalid
 }
 
 func verifyFile(f *os.File) (meta, error) {
@@ -90,8 +89,8 @@ func readMeta(r io.ReaderAt, size int64) (meta, error) {
 	return best, nil
 }
 
-// parseMeta accepts what bbolt accepts, no more and no less: both must choose
-// the same of the two meta pages.
+// parseMeta reads one meta page. It must accept exactly what bbolt accepts, so that both choose the
+// same of the two pages.
 func parseMeta(r io.ReaderAt, slot int) (meta, error) {
 	page := make([]byte, headerLen+metaLen)
 	if _, err := r.ReadAt(page, int64(slot)*pageSize); err != nil {

@@ -20,7 +20,7 @@ func TestDamagedFiles(t *testing.T) {
 		for range random.IntN(3) + 1 {
 			page := random.IntN((len(data) + pageSize - 1) / pageSize)
 			at := page * pageSize
-			if random.IntN(4) > 0 { // mostly where the structure is
+			if random.IntN(4) > 0 { // mostly in the page and element headers
 				at += random.IntN(200)
 			} else {
 				at += random.IntN(pageSize)
@@ -31,7 +31,7 @@ func TestDamagedFiles(t *testing.T) {
 		}
 		tryDamaged(t, path, data)
 	}
-	// Whole pages in the wrong place, as a lost or misdirected write leaves them.
+	// Overwrite whole pages with other pages, as a lost or misdirected write would.
 	for range 100 {
 		data := bytes.Clone(good)
 		pages := len(data) / pageSize

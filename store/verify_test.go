@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// sample is a store file with everything in it: branches, overflow pages, free
-// pages, an inline bucket.
+// sample returns a store file that has branch pages, overflow pages, free pages and an inline
+// bucket.
 func sample(t testing.TB, dir string) []byte {
 	t.Helper()
 	path := filepath.Join(dir, "sample.db")
@@ -41,8 +41,8 @@ func sample(t testing.TB, dir string) []byte {
 	return bytes.TrimRight(data, "\x00")
 }
 
-// tryDamaged opens a damaged file and uses it in every way. It may be refused
-// or some rows may be; what comes out must be what was put in.
+// tryDamaged opens a damaged file and exercises it. The file or individual rows may be rejected,
+// but any value returned must be the one that was stored.
 func tryDamaged(t *testing.T, path string, data []byte) {
 	t.Helper()
 	if err := os.WriteFile(path, data, 0o600); err != nil {
@@ -111,7 +111,7 @@ func TestRefusedFiles(t *testing.T) {
 	}
 }
 
-// A file that loses its end while it is open is a memory fault inside bbolt.
+// Truncating an open file causes a memory fault in bbolt, which is reported as ErrCorrupt.
 func TestFileCutOffWhileOpen(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "test.db")
 	db := openTestBroken(t, path)
@@ -128,10 +128,10 @@ func TestFileCutOffWhileOpen(t *testing.T) {
 	wantErr(t, db.check(), ErrCorrupt)
 	closeTest(t, db)
 	_, err := Open(path, Options{LockTimeout: -1})
-	wantErr(t, err, ErrCorrupt) // and not ErrLocked: Close has let go
+	wantErr(t, err, ErrCorrupt) // not ErrLocked, because Close released the lock
 }
 
-// openTestBroken is for a store that the test breaks: no check at the end.
+// openTestBroken opens a store that the test will corrupt, so there is no final check.
 func openTestBroken(t *testing.T, path string) *DB {
 	t.Helper()
 	db, err := Open(path, Options{})
@@ -141,7 +141,7 @@ func openTestBroken(t *testing.T, path string) *DB {
 	return db
 }
 
-// FuzzOpen puts bytes somewhere into a good file.
+// FuzzOpen overwrites part of a valid file and truncates it.
 func FuzzOpen(f *testing.F) {
 	dir := memoryDir(f)
 	good := sample(f, dir)

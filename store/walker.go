@@ -7,17 +7,17 @@ import (
 	"io"
 )
 
-// maxDepth is far above any real tree (at least two keys on a page).
+// maxDepth far exceeds the depth of any real tree, which has at least two keys per page.
 const maxDepth = 64
 
-// walker visits every page in use once.
+// walker visits each page in use once.
 type walker struct {
 	r     io.ReaderAt
 	pages uint64
 	seen  []bool
 }
 
-// claim marks a page as in use, by the first one who says so.
+// claim marks a page as in use. It fails if the page is out of range or already claimed.
 func (w *walker) claim(id uint64) error {
 	switch {
 	case id < 2 || id >= w.pages:
@@ -54,8 +54,7 @@ func (w *walker) load(id uint64) (page []byte, flags, count int, err error) {
 	return page, int(order.Uint16(header[8:])), int(order.Uint16(header[10:])), nil
 }
 
-// tree checks the page and all below it: keys rise, and are in [low, high)
-// where these are not nil.
+// tree checks a page and its subtree. Keys must ascend and lie in [low, high); a nil bound is open.
 func (w *walker) tree(id uint64, low, high []byte, depth int) error {
 	if depth > maxDepth {
 		return fmt.Errorf("page %d: the tree is too deep", id)
@@ -112,7 +111,7 @@ func branchElement(page []byte, count, i int) (key []byte, child uint64, err err
 	return key, order.Uint64(page[at+8:]), err
 }
 
-// leaf checks a leaf page, stand-alone or inline (depth < 0: no buckets in it).
+// leaf checks a leaf page. A negative depth marks an inline page, which must not contain buckets.
 func (w *walker) leaf(page []byte, count int, low, high []byte, depth int) error {
 	for i := range count {
 		at, err := element(page, count, i)
@@ -146,7 +145,7 @@ func (w *walker) leaf(page []byte, count int, low, high []byte, depth int) error
 	return nil
 }
 
-// bucket checks a bucket: the number of its first page, or that page inline.
+// bucket checks a bucket value, which holds either a root page number or an inline page.
 func (w *walker) bucket(value []byte, depth int) error {
 	if len(value) < 16 {
 		return fmt.Errorf("%d bytes", len(value))
@@ -172,7 +171,7 @@ func (w *walker) freelist(id uint64) error {
 	}
 	ids := page[headerLen:]
 	n := uint64(count)
-	if count == 0xFFFF { // then the first entry is the count
+	if count == 0xFFFF { // the real count is in the first entry
 		n, ids = order.Uint64(ids), ids[8:]
 	}
 	if n > uint64(len(ids))/8 {
@@ -186,7 +185,7 @@ func (w *walker) freelist(id uint64) error {
 	return nil
 }
 
-// element returns the offset of the header of entry i.
+// element returns the offset of entry i's header.
 func element(page []byte, count, i int) (int, error) {
 	if headerLen+elementLen*count > len(page) {
 		return 0, fmt.Errorf("%d entries do not fit", count)
@@ -194,7 +193,7 @@ func element(page []byte, count, i int) (int, error) {
 	return headerLen + elementLen*i, nil
 }
 
-// span returns length bytes, pos after at, if they are where data may be.
+// span returns the length bytes at offset at+pos. It fails unless they lie in the page's data area.
 func span(page []byte, count, at int, pos, length uint32) ([]byte, error) {
 	start := int64(at) + int64(pos)
 	end := start + int64(length)

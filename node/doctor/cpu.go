@@ -7,9 +7,10 @@ import (
 	"vmctl/vm/host"
 )
 
-// cpuLevel reports the CPU level and the data path that this host can give a new guest.
+// checkCPULevel reports the x86-64 level that this host can give a new guest, and whether vhost-net
+// is available.
 func cpuLevel() Finding {
-	host, _ := vm.FindHost(vm.AccelTCG) // another finding says what is missing
+	host, _ := vm.FindHost(vm.AccelTCG) // another check reports the error
 	qemu, _ := host.Offers.Now()
 	return cpuLevelOf(qemu)
 }

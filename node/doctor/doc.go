@@ -1,6 +1,6 @@
-// Package doctor looks at this host and says what stands in the way of running
-// and protecting guests, and what to do about it.
+// Package doctor checks whether this host can run and protect guests, and advises on each problem
+// it finds.
 //
-// It only looks: nothing is changed and no agent is needed. It must not decide
-// for the agent; the agent finds out for itself what it needs.
+// The checks change nothing and need no agent. The agent must not depend on their results; it
+// probes for what it needs itself.
 package doctor

@@ -22,17 +22,17 @@ import (
 	"vmctl/vm/watchdog"
 )
 
-// Grade says how bad a finding is.
+// Grade is the severity of a finding.
 type Grade string
 
-// Grades. Only Bad stands in the way.
+// Values of Grade. Weak is a warning; only Bad prevents running or protecting guests.
 const (
 	Good Grade = "ok"
 	Weak Grade = "weak"
 	Bad  Grade = "BAD"
 )
 
-// Finding is one thing looked at.
+// Finding is the result of one check: what was checked, what was found, and what to do about it.
 type Finding struct {
 	Grade   Grade  `json:"grade"`
 	Subject string `json:"subject"`
@@ -40,7 +40,7 @@ type Finding struct {
 	Advice  string `json:"advice,omitempty"`
 }
 
-// Examine looks at everything.
+// Examine runs all checks and returns their findings.
 func Examine(ctx context.Context) []Finding {
 	return []Finding{qemu(), machine(ctx), snapshots(ctx), kvm(ctx), cpuLevel(), memory(), shm(), swap(), tun(), macFilter(network.ProbeFilter()), bridges("/proc/sys/net/bridge", network.Walled), spanningTree("/sys/class/net"), dirtyPages(uffd.Supported()), watchdogOf("/dev/watchdog"), clock()}
 }
@@ -53,7 +53,8 @@ func qemu() Finding {
 	return Finding{Good, "QEMU", host.QEMU + ", " + host.Firmware, ""}
 }
 
-// machine starts one as a new guest has it. It executes nothing.
+// checkGuestHardware starts QEMU with the default hardware of a new guest, without executing guest
+// code.
 func machine(ctx context.Context) Finding {
 	const subject = "guest hardware"
 	host, err := vm.FindHost(vm.AccelTCG)
@@ -80,7 +81,7 @@ func machine(ctx context.Context) Finding {
 	return Finding{Good, subject, "QEMU starts " + spec.Machine + " with every device", ""}
 }
 
-// snapshots says whether a guest can be kept while it runs.
+// checkSnapshots reports whether QEMU can take snapshots of running guests.
 func snapshots(ctx context.Context) Finding {
 	const subject = "snapshots"
 	hostInfo, err := vm.FindHost(vm.AccelTCG)
@@ -100,7 +101,7 @@ func snapshots(ctx context.Context) Finding {
 
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
 
-// patience is how long KVM may take to answer on a busy host.
+// kvmProbeTimeout is how long the KVM probe may take on a busy host.
 const patience = 20 * time.Second
 
 func kvm(ctx context.Context) Finding {
@@ -156,7 +157,7 @@ func tun() Finding {
 	return Finding{Good, "tap devices", "/dev/net/tun opens", ""}
 }
 
-// macFilter reports the result of loading the MAC filter.
+// checkMACFilter converts the result of loading the MAC filter to a finding.
 func macFilter(err error) Finding {
 	if err != nil {
 		return Finding{Weak, "MAC filter", "cannot be loaded: " + oneLine(err), "new NICs get `filter: off`, so a guest can send with any MAC address; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
@@ -164,8 +165,8 @@ func macFilter(err error) Finding {
 	return Finding{Good, "MAC filter", "can be loaded", ""}
 }
 
-// bridges says whether this host's firewall also filters what only crosses a bridge, by the
-// kernel's settings in dir, and which bridges it closes for certain.
+// checkBridgeFirewall reports the bridges that the host's firewall definitely blocks or, from the
+// sysctls in dir, whether the firewall sees bridged traffic at all.
 func bridges(dir string, walled func() ([]string, error)) Finding {
 	if closed, err := walled(); err == nil && len(closed) > 0 {
 		return Finding{Bad, "bridges", "this host's firewall drops what crosses " + strings.Join(closed, ", "), "nobody reaches guests on it; " + network.FirewallAdvice(closed[0])}
@@ -179,11 +180,11 @@ func bridges(dir string, walled func() ([]string, error)) Finding {
 	return Finding{Good, "bridges", "the firewall lets guests' packets cross them", ""}
 }
 
-// patientGuest is how long a guest that boots does without a network, unnoticed.
+// maxHarmlessSTPDelay is how long a booting guest can be without a network before it matters.
 const patientGuest = 5 * time.Second
 
-// spanningTree says whether a bridge keeps guests off the network at first, by the network
-// cards in dir: one with a spanning tree listens and learns for a while each.
+// checkSpanningTree reports a bridge among the interfaces in dir that delays new ports for too
+// long. With STP, a port spends one forward delay listening and another learning.
 func spanningTree(dir string) Finding {
 	const subject = "spanning tree"
 	settings, _ := filepath.Glob(filepath.Join(dir, "*", "bridge", "stp_state"))
@@ -203,7 +204,7 @@ func spanningTree(dir string) Finding {
 	return Finding{Good, subject, "no bridge keeps guests waiting", ""}
 }
 
-// dirtyPages reports the result of the tracker's self-test.
+// checkDirtyTracking converts the result of the dirty-page tracker's self-test to a finding.
 func dirtyPages(mode uffd.Mode, err error) Finding {
 	const subject = "dirty pages"
 	if scope, _ := os.ReadFile("/proc/sys/kernel/yama/ptrace_scope"); err == nil && strings.TrimSpace(string(scope)) == "3" {
@@ -222,7 +223,8 @@ func dirtyPages(mode uffd.Mode, err error) Finding {
 	return Finding{Good, subject, "uffd-async: the kernel tracks them", ""}
 }
 
-// watchdogOf says what a device is good for. It is not opened: that would arm it.
+// checkWatchdog reports whether vmctl can use a watchdog device. It does not open the device,
+// because that would arm it.
 func watchdogOf(device string) Finding {
 	if _, err := os.Stat(device); err != nil {
 		return Finding{Weak, "watchdog", "there is none", "nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +

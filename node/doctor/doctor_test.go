@@ -11,7 +11,8 @@ import (
 	"vmctl/vm"
 )
 
-// checked fails on a finding that leaves its reader alone.
+// validateFindings returns the findings by subject. It fails the test for a finding that is
+// incomplete, duplicated, longer than one line, or a problem without advice.
 func checked(t *testing.T, findings []Finding) map[string]Finding {
 	t.Helper()
 	by := map[string]Finding{}
@@ -57,10 +58,10 @@ func TestExamine(t *testing.T) {
 	}
 }
 
-// TestBridges: Docker cuts guests on a bridge off.
+// A firewall that filters bridged traffic, as Docker's does, is reported.
 func TestBridges(t *testing.T) {
 	for _, test := range []struct {
-		ipv4, ipv6 string // settings; empty: the kernel has none
+		ipv4, ipv6 string // sysctl values; empty if the sysctl is absent
 		want       Grade
 	}{{"", "", Good}, {"0", "0", Good}, {"1", "1", Weak}, {"0", "1", Weak}} {
 		dir := t.TempDir()
@@ -82,7 +83,8 @@ func TestBridges(t *testing.T) {
 	}
 }
 
-// TestSpanningTree: netplan and NetworkManager make bridges that forward after 30 seconds.
+// A bridge that forwards only after 30 seconds, as netplan and NetworkManager create them, is
+// reported.
 func TestSpanningTree(t *testing.T) {
 	for _, test := range []struct {
 		state, delay string
@@ -112,8 +114,8 @@ func TestMissingQEMU(t *testing.T) {
 	}
 }
 
-// TestQEMUWithOtherHardware: the host's QEMU lists what that of RHEL has, and starts nothing
-// else.
+// A QEMU that lists RHEL's machine types and devices but fails to start is reported, as are its
+// missing block drivers.
 func TestQEMUWithOtherHardware(t *testing.T) {
 	dir := t.TempDir()
 	program := `#!/bin/sh

@@ -11,23 +11,25 @@ import (
 	"vmctl/vm"
 )
 
-// Source says how this node and its own guests are, without asking the other node.
+// Source provides the status and usage of this node and the guests it owns, without contacting the
+// peer.
 type Source interface {
 	Status(ctx context.Context) (api.Status, error)
 	Usage(ctx context.Context) (api.NodeUsage, error)
 }
 
-// How long a scrape may take to find out what guests have used, and how all are. Guests that hang use
-// up the first, and leave the second.
+// Timeouts of the two phases of a scrape. They are separate so that hung guests, which use up the
+// first, leave time for the status.
 const (
 	usageBound = 3 * time.Second
 	bound      = 5 * time.Second
 )
 
-// collector asks its source whenever it is asked.
+// collector queries its source on every scrape.
 type collector struct{ source Source }
 
-// Describe describes nothing: which metrics there are depends on guests and their levels.
+// Describe sends no descriptors, because the set of metrics depends on the guests and their
+// protection levels.
 func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
@@ -35,7 +37,7 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	out := tell{to, map[string]*prometheus.Desc{}}
 	ctx, cancel := context.WithTimeout(context.Background(), usageBound)
 	defer cancel()
-	usage, unmeasured := c.source.Usage(ctx) // first: a QEMU that has answered is not asked for its state
+	usage, unmeasured := c.source.Usage(ctx) // first, so that Status need not query a QEMU that has just answered
 	ctx, cancel = context.WithTimeout(context.Background(), bound)
 	defer cancel()
 	status, err := c.source.Status(ctx)
@@ -57,13 +59,13 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	}
 }
 
-// tell makes metrics of what it is given.
+// emitter converts API values to Prometheus metrics.
 type tell struct {
 	to        chan<- prometheus.Metric
-	described map[string]*prometheus.Desc // once for all guests
+	described map[string]*prometheus.Desc // descriptors by name, shared by all guests
 }
 
-// labels are pairs of a name and a value.
+// labels is a list of name and value pairs.
 type labels [][2]string
 
 func (t tell) one(kind prometheus.ValueType, name, help string, value float64, with ...labels) {

@@ -1,28 +1,29 @@
-// Package metrics tells a Prometheus server how this node and its guests are. It sees the
-// types of node/api alone.
+// Package metrics monitors this node and its guests: it exports Prometheus metrics, records a week
+// of load history, and raises alarms when thresholds are exceeded. Its input comes only as node/api
+// types.
 //
-// Invariants:
-//   - a value that is not known is left out, never invented;
-//   - names and units follow Prometheus' rules, and are never renamed or removed;
-//   - each guest is told by its owner only, so that both nodes can be asked.
+// # Prometheus exporter
 //
-// # History (files history*.go)
+//   - Unknown values are omitted, never made up.
+//   - Metric names and units follow Prometheus conventions, and metrics are never renamed or
+//     removed.
+//   - Only a guest's owner reports that guest, so both nodes can be scraped.
 //
-// This part keeps what both hosts and their guests took, for a week.
+// # Load history
 //
-// Invariants:
-//   - its file has a bounded size, and nothing else is in it: without it, or damaged, the
-//     agent works as well;
-//   - nobody waits for it but who asks for the past;
-//   - a time at which nobody looked has no figures.
+// A HistoryRecorder stores the resource usage of both hosts and their guests.
 //
-// # Thresholds (files thresholds*.go)
+//   - The history has its own file of bounded size. The agent works even if that file is missing or
+//     corrupt.
+//   - Only history queries ever wait for the recorder.
+//   - Periods that were not sampled have no data.
 //
-// This part says when what a host or a guest takes is an alarm.
+// # Threshold alarms
 //
-// Invariants:
-//   - an alarm begins and ends when its cause has lasted, and ends below where it began:
-//     none comes and goes;
-//   - a cause that has an alarm of its own elsewhere gets no second one here;
-//   - what is not known is no alarm.
+// A ThresholdMonitor raises alarms about the resource usage of the host and its guests.
+//
+//   - Alarms do not flap: a condition must persist to raise or clear one, and the clearing
+//     threshold is lower than the raising one.
+//   - A cause that has its own alarm elsewhere does not raise a second one here.
+//   - An unknown value never raises an alarm.
 package metrics

@@ -15,7 +15,7 @@ import (
 	"vmctl/store"
 )
 
-// Every minute is kept for a day, every ten minutes for a week.
+// One-minute samples are retained for a day, and ten-minute averages for a week.
 const (
 	every       = time.Minute
 	coarse      = 10 * time.Minute
@@ -23,7 +23,8 @@ const (
 	keepCoarse  = int(Kept / coarse)
 )
 
-// Kept is how long the past is kept, and Points how many it has at the most.
+// HistoryRetention is how long history is retained, and MaxHistoryPoints is the number of
+// ten-minute points in that time.
 const (
 	Kept   = 7 * 24 * time.Hour
 	Points = int(Kept / coarse)
@@ -34,19 +35,20 @@ var (
 	coarseLog = store.NewLog[record]("ten-minutes")
 )
 
-// Keeper looks at both nodes each minute, and knows what it saw.
+// HistoryRecorder samples the load of both nodes every minute, stores it, and answers history
+// queries.
 type Keeper struct {
-	Path   string // of its file
+	Path   string // of the history database
 	Source api.Measurer
-	Told   func(api.Load) // of each minute; nil: nobody is
+	Told   func(api.Load) // called with each minute's load; may be nil
 	Log    *slog.Logger
 
 	mu     sync.Mutex
 	db     *store.DB
-	failed bool // and said so
+	failed bool // the last write failed, and that was logged
 }
 
-// Run looks until ctx ends.
+// Run records samples until ctx is done.
 func (k *Keeper) Run(ctx context.Context) {
 	defer k.close()
 	last := k.look(ctx)
@@ -73,7 +75,7 @@ func (k *Keeper) Run(ctx context.Context) {
 	})
 }
 
-// look asks both nodes. One that does not answer is left out.
+// sample queries the usage of both nodes, and omits a node that does not respond.
 func (k *Keeper) look(ctx context.Context) (all []api.NodeUsage) {
 	for _, ask := range []func(context.Context) (api.NodeUsage, error){k.Source.Usage, k.Source.PeerUsage} {
 		if usage, err := ask(ctx); err == nil {
@@ -83,7 +85,8 @@ func (k *Keeper) look(ctx context.Context) (all []api.NodeUsage) {
 	return all
 }
 
-// open gives the file. A damaged one is put aside: it holds nothing that the agent needs.
+// open returns the database, opening it if necessary. A corrupt file is renamed and replaced,
+// because the agent does not depend on its content.
 func (k *Keeper) open() (*store.DB, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -106,7 +109,7 @@ func (k *Keeper) open() (*store.DB, error) {
 	return db, nil
 }
 
-// close lets go of the file; who needs it opens it again.
+// close closes the database. The next use reopens it.
 func (k *Keeper) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -132,17 +135,18 @@ func (k *Keeper) keep(now time.Time, load api.Load) error {
 	}
 	err = db.Update(func(tx *store.Tx) error { return add(tx, r) })
 	if errors.Is(err, store.ErrCorrupt) || errors.Is(err, store.ErrUncertain) {
-		k.close() // the next minute begins with what is on the disk
+		k.close() // the next sample reopens the file
 	}
 	return err
 }
 
-// add keeps a minute, and what it ends: ten minutes.
+// appendSample stores a one-minute record. If the record starts a new ten-minute slot, the average
+// of the previous slot is stored too.
 func add(tx *store.Tx, r record) error {
 	var ended []record
 	for e, err := range minuteLog.Backward(tx) {
 		if err != nil {
-			continue // a damaged one is passed over
+			continue // skip damaged records
 		}
 		if slot := slotOf(e.Value); slot == slotOf(r) || len(ended) > 0 && slot != slotOf(ended[0]) {
 			break
@@ -167,7 +171,8 @@ func add(tx *store.Tx, r record) error {
 
 func slotOf(r record) int64 { return r.Time / int64(coarse/time.Second) }
 
-// maxEntries bounds an answer to about 10 MB: with many guests it has fewer and coarser points.
+// maxEntries limits a response to about 10 MB. With many guests, the response has fewer and coarser
+// points.
 const maxEntries = 50_000
 
 // History implements api.Historian.
@@ -196,7 +201,8 @@ func (k *Keeper) History(_ context.Context, since time.Time, points int) (out ap
 	return out, nil
 }
 
-// read gives the minutes from a time on, and where they begin later, tens of them from before.
+// readRecords returns the records after since, oldest first: one-minute records where they exist,
+// and ten-minute records for the time before.
 func read(tx *store.Tx, since int64) (records []record) {
 	for _, log := range []store.Log[record]{minuteLog, coarseLog} {
 		for e, err := range log.Backward(tx) {
@@ -216,7 +222,8 @@ func read(tx *store.Tx, since int64) (records []record) {
 	return records
 }
 
-// thin makes so many records of a time at most, each of an equal part of it.
+// downsample divides the time from since to now into at most points equal intervals and averages
+// the records in each.
 func thin(records []record, since, now time.Time, points int) (out []record) {
 	step := max(now.Sub(since)/time.Duration(points), every)
 	part := func(r record) int { return min(int(time.Unix(r.Time-1, 0).Sub(since)/step), points-1) }

@@ -13,8 +13,8 @@ import (
 	"vmctl/store"
 )
 
-// TestWeek: a week takes a few megabytes, however long it runs, and all of
-// it can be asked for.
+// The history file stays at a few megabytes however long the agent runs, and the whole week can be
+// queried.
 func TestWeek(t *testing.T) {
 	k := keeper(t)
 	db, err := k.open()

@@ -7,31 +7,32 @@ import (
 	"vmctl/node/api"
 )
 
-// record is the mean load of a time, as it is stored.
+// record is the stored form of the mean load over an interval.
 type record struct {
-	Time    int64   `msgpack:"t"` // when it ended, in seconds
-	Seconds float64 `msgpack:"s"` // that were looked at
+	Time    int64   `msgpack:"t"` // end of the interval, in Unix seconds
+	Seconds float64 `msgpack:"s"` // sampled duration
 	Entries []entry `msgpack:"e"`
 }
 
-// entry is what a host or a guest took. An older agent wrote fewer figures; they stand in
-// an order that never changes.
+// entry is the resource usage of one host or guest. The order of Figures must never change. Entries
+// from older agents may have fewer figures.
 type entry struct {
 	Name    string  `msgpack:"n"`
-	Host    string  `msgpack:"h,omitempty"` // of a guest
+	Host    string  `msgpack:"h,omitempty"` // the guest's node; empty for a host
 	Figures []int64 `msgpack:"f"`
 }
 
-// unknown stands for a figure that nobody knew.
+// unknownFigure marks a value that was not measured.
 const unknown = -1
 
-// Units in which parts of a whole, processors and times are stored: whole numbers are short.
+// Scale factors for ratios, and for CPUs and seconds. Values are stored as integers, which encode
+// compactly.
 const (
 	parts       = 10_000
 	thousandths = 1000
 )
 
-// ageAt is where the age of a guest's checkpoint stands.
+// checkpointAgeIndex is the position of the checkpoint age in a guest's Figures.
 const ageAt = 7
 
 func entryOfHost(h api.HostLoad) entry {
@@ -56,7 +57,7 @@ func whole(figures ...float64) (list []int64) {
 	return list
 }
 
-// at is a figure, and whether it is known.
+// figure returns the i-th value and reports whether it is known.
 func (e entry) at(i int) (float64, bool) {
 	if i >= len(e.Figures) || e.Figures[i] == unknown {
 		return 0, false
@@ -93,8 +94,9 @@ func (r record) point() api.LoadPoint {
 	return p
 }
 
-// mean makes one record of several, oldest first. What was there for a part of the time has
-// the mean of that part. Of a checkpoint's age the worst counts.
+// mean merges records, given oldest first, into their time-weighted average. A host or guest that
+// was present for only part of the time is averaged over that part. Checkpoint age uses the maximum
+// instead.
 func mean(records []record) (all record) {
 	type sum struct{ value, seconds float64 }
 	sums := map[[2]string][]sum{}

@@ -14,11 +14,11 @@ import (
 	"vmctl/node/api"
 )
 
-// source is a pair of hosts on which one guest takes half a processor.
+// fakeMeasurer simulates two hosts and one guest that uses half a CPU.
 type source struct {
 	began time.Time
-	on    func(time.Duration) string // the node that has the guest
-	away  func(time.Duration) bool   // whether the other node is silent
+	on    func(time.Duration) string // returns the guest's owner
+	away  func(time.Duration) bool   // reports whether the peer is unreachable
 }
 
 func (s source) usage(node string) api.NodeUsage {
@@ -47,8 +47,8 @@ func keeper(t *testing.T) *Keeper {
 	return k
 }
 
-// TestHistory: both nodes are looked at each minute, and the past is there also for the next
-// agent, thinned as it is asked for.
+// Both nodes are sampled every minute, the history survives an agent restart, and queries are
+// downsampled as requested.
 func TestHistory(t *testing.T) {
 	k := keeper(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -65,7 +65,7 @@ func TestHistory(t *testing.T) {
 		}
 		told := 0
 		k.Told = func(api.Load) { told++ }
-		for range 2 { // the second is the next agent
+		for range 2 { // the second run is the restarted agent
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour+time.Second)
 			k.Run(ctx)
 			cancel()
@@ -99,7 +99,7 @@ func TestHistory(t *testing.T) {
 	})
 }
 
-// TestDamaged: a file that cannot be read costs the past, and nothing else.
+// A corrupt file loses only the history; recording continues.
 func TestDamaged(t *testing.T) {
 	k := keeper(t)
 	if err := os.WriteFile(k.Path, make([]byte, 64<<10), 0o600); err != nil {

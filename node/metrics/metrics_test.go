@@ -25,7 +25,7 @@ type known struct {
 func (k known) Status(context.Context) (api.Status, error)   { return k.status, nil }
 func (k known) Usage(context.Context) (api.NodeUsage, error) { return k.usage, k.failed }
 
-// pair is all that can be known of two guests: one protected, one not.
+// sampleSource returns a source with a fully populated protected guest and two unprotected ones.
 func pair() known {
 	at, fits, age, pressure := api.Time{Time: time.Unix(1000, 0)}, true, 0.25, 0.5
 	card := api.CardUsage{Name: "52:54:00:00:00:01", ReceivedBytes: 7}
@@ -84,7 +84,7 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-// TestNames keeps Prometheus' own rules for names, units and help.
+// Metric names, units and help texts pass the Prometheus linter.
 func TestNames(t *testing.T) {
 	all := prometheus.NewPedanticRegistry()
 	all.MustRegister(collector{pair()})
@@ -97,7 +97,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// TestPart: what the guests are is told even if nobody knows what they take.
+// Status metrics are exported even if usage cannot be measured.
 func TestPart(t *testing.T) {
 	source := pair()
 	source.failed = errors.New("no /proc")
@@ -106,7 +106,7 @@ func TestPart(t *testing.T) {
 	}
 }
 
-// hanging has guests that take all the time that they are given.
+// hangingSource has guests that use up the whole usage timeout.
 type hanging struct{ known }
 
 func (h hanging) Usage(ctx context.Context) (api.NodeUsage, error) {
@@ -116,7 +116,7 @@ func (h hanging) Usage(ctx context.Context) (api.NodeUsage, error) {
 
 func (h hanging) Status(ctx context.Context) (api.Status, error) { return h.status, ctx.Err() }
 
-// TestGuestsThatHang leave the time to tell what all of them are.
+// Hung guests leave enough time to export the status of all guests.
 func TestGuestsThatHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if all := scrape(t, hanging{pair()}); !strings.Contains(all, `vmctl_guest_up{vm="till"} 1`) {

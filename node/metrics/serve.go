@@ -18,15 +18,15 @@ import (
 	"vmctl/node/task"
 )
 
-// Server answers who asks for metrics, at an address or a socket.
+// Server serves Prometheus metrics on a TCP address or a unix socket.
 type Server struct {
 	Addr   string // such as 127.0.0.1:9743, or the absolute path of a socket
 	Source Source
-	Alarm  func(on bool, text string) // told while the address cannot be had
+	Alarm  func(on bool, text string) // raised while the address cannot be bound
 	Log    *slog.Logger
 }
 
-// Check says what is wrong with an address.
+// CheckAddr validates a value for Server.Addr.
 func Check(addr string) error {
 	if filepath.IsAbs(addr) {
 		return nil
@@ -38,12 +38,12 @@ func Check(addr string) error {
 	return nil
 }
 
-// Handler answers with all that is known now.
+// Handler returns a handler that serves the source's current metrics at /metrics.
 func Handler(source Source, log *slog.Logger) http.Handler {
 	all := prometheus.NewRegistry()
 	all.MustRegister(collector{source})
 	mux := http.NewServeMux()
-	// A part of the values is worth more than none: errors are logged.
+	// Partial metrics are better than none, so errors are only logged.
 	mux.Handle("GET /metrics", promhttp.HandlerFor(all, promhttp.HandlerOpts{
 		ErrorHandling: promhttp.ContinueOnError, ErrorLog: errorLog{log}, MaxRequestsInFlight: 4,
 	}))
@@ -57,10 +57,10 @@ func (l errorLog) Println(words ...any) {
 	l.log.Warn("metrics are not complete", "error", strings.TrimSpace(fmt.Sprintln(words...)))
 }
 
-// retry is how often the address is tried while it cannot be had.
+// listenRetryInterval is how often binding the address is retried.
 const retry = 2 * time.Second
 
-// Run serves until ctx ends. An address that this host does not have yet is waited for.
+// Run serves metrics until ctx is done. It keeps retrying an address that cannot be bound yet.
 func (s *Server) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		err := s.serve(ctx)
@@ -104,6 +104,6 @@ func (s *Server) listen(ctx context.Context) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	const group = 0o660 // so that root can let a server's group in
+	const group = 0o660 // lets root grant access to a scraper's group
 	return listener, errors.Join(os.Chmod(s.Addr, group))
 }

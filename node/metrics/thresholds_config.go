@@ -8,24 +8,25 @@ import (
 	"vmctl/ha/scheduler"
 )
 
-// Thresholds are "thresholds:" of the agent's config file. What is nil has its default.
+// Thresholds is the "thresholds:" section of the agent's config file. Nil fields take their
+// defaults.
 type Thresholds struct {
-	HostCPU        *float64       `yaml:"host-cpu"`        // percent of all processors
-	GuestMemory    *float64       `yaml:"guest-memory"`    // percent that a guest uses of its own
-	DiskFull       *time.Duration `yaml:"disk-full"`       // until the guests' disks have no room; 0: no alarm
-	CheckpointAge  *time.Duration `yaml:"checkpoint-age"`  // 0: no alarm
-	GuestCPU       *float64       `yaml:"guest-cpu"`       // percent of its own processors
-	MemoryPressure *float64       `yaml:"memory-pressure"` // percent of the time that something waits for memory
-	DiskLatency    *time.Duration `yaml:"disk-latency"`    // of a guest's requests; 0: no alarm
-	NetworkErrors  *float64       `yaml:"network-errors"`  // a minute; 0: no alarm
-	Temperature    *float64       `yaml:"temperature"`     // in degrees Celsius; 0: no alarm
-	BalanceCPU     *float64       `yaml:"balance-cpu"`     // percent of a host from which guests are to move
+	HostCPU        *float64       `yaml:"host-cpu"`        // percent of all CPUs
+	GuestMemory    *float64       `yaml:"guest-memory"`    // percent of the guest's memory
+	DiskFull       *time.Duration `yaml:"disk-full"`       // forecast time until the guests' storage is full; 0 disables
+	CheckpointAge  *time.Duration `yaml:"checkpoint-age"`  // 0 disables
+	GuestCPU       *float64       `yaml:"guest-cpu"`       // percent of the guest's vCPUs
+	MemoryPressure *float64       `yaml:"memory-pressure"` // percent of time stalled on memory
+	DiskLatency    *time.Duration `yaml:"disk-latency"`    // per guest request; 0 disables
+	NetworkErrors  *float64       `yaml:"network-errors"`  // per minute; 0 disables
+	Temperature    *float64       `yaml:"temperature"`     // degrees Celsius; 0 disables
+	BalanceCPU     *float64       `yaml:"balance-cpu"`     // percent of host CPU above which guests should migrate
 	BalanceMemory  *float64       `yaml:"balance-memory"`
-	BalanceAfter   *time.Duration `yaml:"balance-after"` // the time whose mean load counts for that
+	BalanceAfter   *time.Duration `yaml:"balance-after"` // window over which that load is averaged
 	Guests         []Guest        `yaml:"guests"`
 }
 
-// Guest has the thresholds of one guest that differ.
+// GuestThresholds overrides thresholds for one guest.
 type Guest struct {
 	VM            string         `yaml:"vm"`
 	CPU           *float64       `yaml:"cpu"`
@@ -34,12 +35,12 @@ type Guest struct {
 	CheckpointAge *time.Duration `yaml:"checkpoint-age"`
 }
 
-// Defaults.
+// Default thresholds.
 const (
 	hostCPU        = 90
 	guestMemory    = 95
 	diskFull       = 3 * 24 * time.Hour
-	guestCPU       = 100 // a guest is there to work
+	guestCPU       = 100 // disabled: a busy guest is normal
 	memoryPressure = 10
 	diskLatency    = time.Second / 2
 	networkErrors  = 10
@@ -47,13 +48,14 @@ const (
 	balanceCPU     = 80
 	balanceMemory  = 90
 	balanceAfter   = 10 * time.Minute
-	intervals      = 5 // of checkpoints
+	intervals      = 5 // checkpoint age, in checkpoint intervals
 )
 
-// leastAge keeps an alarm from standing for every checkpoint that is left out.
+// minAgeThreshold is the smallest allowed time threshold, so that a single skipped checkpoint
+// raises no alarm.
 const leastAge = time.Second
 
-// Check says what is wrong with t by itself.
+// Check validates the thresholds, independently of the rest of the configuration.
 func (t Thresholds) Check() error {
 	percents := map[string]*float64{"host-cpu": t.HostCPU, "guest-memory": t.GuestMemory, "guest-cpu": t.GuestCPU, "memory-pressure": t.MemoryPressure, "balance-cpu": t.BalanceCPU, "balance-memory": t.BalanceMemory}
 	times := map[string]*time.Duration{"disk-full": t.DiskFull, "checkpoint-age": t.CheckpointAge}
@@ -75,7 +77,8 @@ func (t Thresholds) Check() error {
 	if after := first(balanceAfter, t.BalanceAfter); after < time.Second || after > time.Hour {
 		return fmt.Errorf("thresholds: balance-after %v: use 1s to 1h", after)
 	}
-	// A number alone is seconds, and was not meant so here.
+	// A bare number is parsed as seconds, so reject values that were probably meant in another
+	// unit.
 	if full := first(0, t.DiskFull); full > 0 && full < 10*time.Minute {
 		return fmt.Errorf("thresholds: disk-full %v: it is the time until the disk is full; use 10m or more, such as 3d", full)
 	}
@@ -113,8 +116,9 @@ func first[T any](otherwise T, given ...*T) T {
 	return otherwise
 }
 
-// Late is the age from which the newest checkpoint of a guest is an alarm, if it wants one
-// each interval.
+// MaxCheckpointAge returns the checkpoint age that raises an alarm for a guest with the given
+// checkpoint interval. It is at least two intervals, and effectively infinite if the alarm is
+// disabled.
 func (t Thresholds) Late(guest string, interval time.Duration) time.Duration {
 	age := first(intervals*interval, t.of(guest).CheckpointAge, t.CheckpointAge)
 	if age == 0 {
@@ -123,7 +127,7 @@ func (t Thresholds) Late(guest string, interval time.Duration) time.Duration {
 	return max(age, 2*interval)
 }
 
-// Balance is the load of a host from which guests are to leave it.
+// Balance returns the host load above which guests should migrate away.
 func (t Thresholds) Balance() scheduler.Thresholds {
 	return scheduler.Thresholds{CPU: first(balanceCPU, t.BalanceCPU) / 100, Memory: first(balanceMemory, t.BalanceMemory) / 100, Window: first(balanceAfter, t.BalanceAfter)}
 }

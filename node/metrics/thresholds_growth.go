@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// growth is how full a file system was, each ten minutes of a week.
+// diskHistory is a file system's usage over the last week, sampled every ten minutes.
 type growth []fullness
 
 type fullness struct {
@@ -18,11 +18,11 @@ const (
 	week    = 7 * 24 * time.Hour
 )
 
-// add notes how full it is, unless that was just noted.
+// add records the used fraction unless the last sample is too recent, and reports whether it did.
 func (g *growth) add(now time.Time, used float64) (added bool) {
 	if n := len(*g); n > 0 {
 		last := (*g)[n-1].at
-		if now.Before(last) { // the clock went back
+		if now.Before(last) { // the clock was set back
 			*g = nil
 		} else if now.Sub(last) < between-time.Minute/2 {
 			return false
@@ -35,7 +35,7 @@ func (g *growth) add(now time.Time, used float64) (added bool) {
 	return true
 }
 
-// at is how full it was at a time, if that is known.
+// at returns the used fraction at a given time, if there is a sample near that time.
 func (g growth) at(then time.Time) (float64, bool) {
 	const near = between * 2 / 3
 	i, _ := slices.BinarySearchFunc(g, then.Add(-near), func(f fullness, t time.Time) int { return f.at.Compare(t) })
@@ -45,20 +45,21 @@ func (g growth) at(then time.Time) (float64, bool) {
 	return g[i].used, true
 }
 
-// spans are the times whose pace is looked at. None says more of what comes than twice its
-// own length.
+// growthWindows are the periods over which the growth rate is measured. Each is extrapolated to at
+// most forecastHorizon times its length.
 var spans = []time.Duration{time.Hour, 6 * time.Hour, 24 * time.Hour, week}
 
 const ahead = 2
 
-// forecast says when there will be no room, if it goes on as it did for seen.
+// forecast is the time left until the file system is full, if it keeps growing as it did during
+// window.
 type forecast struct {
 	left, seen time.Duration
-	steady     bool // it did
+	steady     bool // steady growth was found; otherwise the other fields are zero
 }
 
-// forecast looks ahead. Only what grew in every quarter of a time counts: a new guest, or a
-// file that somebody copies, is no pace.
+// forecast returns the earliest time to full among the windows. A window counts only if usage grew
+// in each of its quarters, so that a new guest or a one-off copy is not taken for a trend.
 func (g growth) forecast(now time.Time) (f forecast) {
 	for _, span := range spans {
 		var used [5]float64

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// TestFullInCenturies is more than a Duration holds.
+// A time to full of centuries, which would overflow a Duration, yields no forecast.
 func TestFullInCenturies(t *testing.T) {
 	var g growth
 	for i, now := 0, time.Now(); i < 12; i, now = i+1, now.Add(between) {

@@ -9,7 +9,8 @@ import (
 	"vmctl/node/api"
 )
 
-// minute is the load between two looks at node a, as the agent finds it. The second is as set has it.
+// minuteLoad returns the load that the agent computes from two samples of node a, one minute apart.
+// set modifies the second sample.
 func minute(set func(*api.HostUsage, []api.GuestUsage)) (load api.Load) {
 	look := func(seconds int64) api.NodeUsage {
 		u := api.NodeUsage{Node: "a", Time: api.Time{Time: time.Unix(seconds, 0)}, Host: api.HostUsage{CPUs: 8, Cards: []api.CardUsage{{Name: "eth0", Errors: 5000}}}}
@@ -28,7 +29,8 @@ func slowDisk(g *api.GuestUsage, seconds float64) {
 	g.Disks[0].Writes, g.Disks[0].WriteSeconds = 10, 10*seconds
 }
 
-// TestMeasured: each alarm begins above its threshold, stands a little below it, and ends well below.
+// Each alarm is raised above its threshold, stays active slightly below it, and clears well below
+// it.
 func TestMeasured(t *testing.T) {
 	for alarm, c := range map[string]struct {
 		above, near, below float64

@@ -13,7 +13,7 @@ import (
 
 func ptr[T any](value T) *T { return &value }
 
-// told notes when alarms begin and end, by the minute.
+// testMonitor records the minute at which each alarm is raised or cleared.
 type told struct {
 	Watch
 	minute int
@@ -49,12 +49,12 @@ func host(cpu, disk float64) api.Load {
 
 func steady(l api.Load) func(int) api.Load { return func(int) api.Load { return l } }
 
-// TestHostBusy: what comes and goes is no alarm, and one that stands does not come and go.
+// Short spikes raise no alarm, and an active alarm does not flap.
 func TestHostBusy(t *testing.T) {
 	w := watching(Thresholds{})
 	w.pass(60, func(i int) api.Load { return host([]float64{1, 1, 1, 0.2}[i%4], 0) })
 	w.pass(20, steady(host(0.95, 0)))
-	w.pass(60, func(i int) api.Load { return host([]float64{0.95, 0.85}[i%2], 0) }) // about the threshold
+	w.pass(60, func(i int) api.Load { return host([]float64{0.95, 0.85}[i%2], 0) }) // around the threshold
 	w.pass(60, func(i int) api.Load { return host([]float64{0.1, 0.1, 0.1, 1}[i%4], 0) })
 	w.pass(20, steady(host(0.1, 0)))
 	if want := []string{"70 host-busy true", "210 host-busy false"}; !slices.Equal(w.words, want) {
@@ -76,7 +76,7 @@ func TestGuestMemory(t *testing.T) {
 	if w.text != "web uses 97 % of its memory" {
 		t.Error(w.text)
 	}
-	w.pass(20, steady(api.Load{})) // it is moved, or stopped
+	w.pass(20, steady(api.Load{})) // the guests migrated or stopped
 	if want := []string{"10 guest-memoryweb true", "30 guest-memoryweb false"}; !slices.Equal(w.words, want) {
 		t.Errorf("%q, want %q", w.words, want)
 	}
@@ -85,22 +85,22 @@ func TestGuestMemory(t *testing.T) {
 	}
 }
 
-// TestDiskFilling: what fills a disk day by day, or within hours, is told beforehand. A copy
-// that somebody made is not, nor what has an alarm already.
+// Steady growth over days or hours raises the alarm in advance. A one-off copy does not, nor does a
+// disk that already has the low-space alarm.
 func TestDiskFilling(t *testing.T) {
 	const day = 24 * 60
 	grown := func(perDay, from float64) func(int) api.Load {
 		return func(i int) api.Load { return host(0, from+perDay*float64(i)/day) }
 	}
 	w := watching(Thresholds{})
-	w.pass(12*day, grown(0.05, 0.3)) // 3 days before it is full, at 85 %, 11 days have passed
+	w.pass(12*day, grown(0.05, 0.3)) // reaches 85 %, 3 days before full, after 11 days
 	if len(w.words) != 1 || w.words[0] != "15850 disk-filling true" {
 		t.Errorf("%q: %s", w.words, w.text)
 	}
 	if !strings.Contains(w.text, "90 % full. It grew all the time in the last 7 days, and will be full in about 2 days") {
 		t.Error(w.text)
 	}
-	w.pass(day/2, steady(host(0, 0.9))) // it rests at night
+	w.pass(day/2, steady(host(0, 0.9))) // no growth at night
 	if !w.stands[DiskFilling] {
 		t.Error("it is over as soon as nothing is written")
 	}
@@ -111,12 +111,12 @@ func TestDiskFilling(t *testing.T) {
 
 	w = watching(Thresholds{})
 	w.pass(day, steady(host(0, 0.2)))
-	w.pass(10, grown(0.4*day/10, 0.2)) // a copy
+	w.pass(10, grown(0.4*day/10, 0.2)) // a one-off copy
 	w.pass(day, steady(host(0, 0.6)))
 	if len(w.words) > 0 {
 		t.Errorf("a copy: %q", w.words)
 	}
-	w.pass(150, grown(0.1*24, 0.6)) // a tenth each hour
+	w.pass(150, grown(0.1*24, 0.6)) // 10 % per hour
 	if len(w.words) != 1 || !strings.Contains(w.text, "in the last 60 minutes, and will be full in about 2 hours") {
 		t.Errorf("it fills fast: %q: %s", w.words, w.text)
 	}
@@ -132,7 +132,7 @@ func TestDiskFilling(t *testing.T) {
 	}
 }
 
-// TestNextAgent: an alarm of the agent before stands until its cause is gone.
+// An alarm raised by the previous agent stays active until its cause is gone.
 func TestNextAgent(t *testing.T) {
 	w := watching(Thresholds{})
 	w.Begin([]api.Alarm{{Kind: HostBusy, Text: "busy"}, {Kind: "clock"}, {Kind: GuestMemory, VM: "web", Text: "full"}}, nil)

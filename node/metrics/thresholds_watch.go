@@ -8,7 +8,7 @@ import (
 	"vmctl/node/api"
 )
 
-// Kinds of alarms.
+// Kinds of threshold alarms.
 const (
 	HostBusy      = "host-busy"
 	GuestMemory   = "guest-memory"
@@ -21,36 +21,41 @@ const (
 )
 
 const (
-	// settle is for how many minutes a figure must be above its threshold, or below, in a row.
+	// debounceMinutes is the number of consecutive minutes that a value must be above or below its
+	// threshold to change an alarm.
 	settle = 10
-	// calm is for how long a disk must not have grown. One that grows by day has its alarm at
-	// night, too, unless somebody has made so much room.
+	// diskCalmMinutes is how long a disk must stop growing before its alarm clears, so that a disk
+	// that grows only by day stays in alarm at night. Freeing diskFreedFraction of the space clears
+	// the alarm sooner.
 	calm = 24 * 60
 	room = 0.01
 )
 
-// Watch compares the load of each minute with the thresholds. Not safe for concurrent use.
+// ThresholdMonitor compares each minute's load with the thresholds. It is not safe for concurrent
+// use.
 type Watch struct {
 	Thresholds Thresholds
 	Node       string
-	Set        func(kind, guest string, on bool, text string) // raises, renews and ends alarms
-	// Low says whether so little room is left for disks that this is an alarm already.
+	Set        func(kind, guest string, on bool, text string) // raises, refreshes or clears an alarm
+	// IsSpaceLow reports whether the separate alarm for low free space is active.
 	Low func() bool
 
 	levels  map[[2]string]*level
 	disk    growth
 	next    forecast
-	fullest float64 // the disk was, while there is an alarm about it
+	fullest float64 // peak usage during the current disk alarm
 }
 
-// level is whether an alarm stands, and for how many minutes the figure says otherwise.
+// alarmState records whether an alarm is active, and for how many minutes its value has indicated
+// otherwise.
 type level struct {
 	on      bool
 	minutes int
 	text    string
 }
 
-// Begin takes over the alarms that an earlier agent left raised, and the load of the past.
+// Init adopts the alarms that a previous agent left active, and loads the disk usage history. It
+// must be called before Step.
 func (w *Watch) Begin(standing []api.Alarm, past []api.LoadPoint) {
 	w.levels = map[[2]string]*level{}
 	for _, a := range standing {
@@ -68,7 +73,7 @@ func (w *Watch) Begin(standing []api.Alarm, past []api.LoadPoint) {
 	}
 }
 
-// Step takes in the load of the last minute.
+// Step processes the load of the last minute.
 func (w *Watch) Step(now time.Time, load api.Load) {
 	t, known := w.Thresholds, map[[2]string]bool{}
 	see := func(kind, guest string, value, from, to float64, text string) {
@@ -93,7 +98,7 @@ func (w *Watch) Step(now time.Time, load api.Load) {
 		known[[2]string{DiskFilling, ""}] = true
 		w.stepDisk(now, h.Disk)
 	}
-	worst, slow := 0.0, "" // guests share the disk that is the cause
+	worst, slow := 0.0, "" // one alarm for all guests, since they share the host's disk
 	for _, g := range load.Guests {
 		if g.Node != w.Node {
 			continue
@@ -111,17 +116,17 @@ func (w *Watch) Step(now time.Time, load api.Load) {
 		}
 	}
 	if w.levels[[2]string{HostMemory, ""}] != nil && !w.stands(DiskSlow) {
-		worst = 0 // a host that is short of memory has slow disks
+		worst = 0 // slow disks are a symptom of memory pressure
 	}
 	see(DiskSlow, "", worst, 1, 0.5, slow)
 	for key := range w.levels {
-		if !known[key] { // the guest has left or stopped, or its agent is silent
+		if !known[key] { // the guest migrated or stopped, or its agent does not respond
 			w.see(key[0], key[1], 0, 1, 1, settle, "")
 		}
 	}
 }
 
-// stands says whether an alarm about the host does.
+// isActive reports whether the host-level alarm of the given kind is active.
 func (w *Watch) stands(kind string) bool {
 	l := w.levels[[2]string{kind, ""}]
 	return l != nil && l.on
@@ -133,7 +138,7 @@ func (w *Watch) stepDisk(now time.Time, used float64) {
 	}
 	soon := first(diskFull, w.Thresholds.DiskFull)
 	low := w.Low()
-	share := 0.0 // of the time that is to be left: above 1, less is
+	share := 0.0 // threshold divided by time left; above 1 raises the alarm
 	if w.next.steady && !low {
 		share = float64(soon) / float64(max(w.next.left, 1))
 	}
@@ -150,8 +155,8 @@ func (w *Watch) stepDisk(now time.Time, used float64) {
 	}
 }
 
-// see raises an alarm when a figure was above from for long enough, and ends it when it was
-// below to for so many minutes.
+// update raises an alarm once value has been above raiseAt for debounceMinutes, and clears it once
+// value has been below clearAt for clearMinutes.
 func (w *Watch) see(kind, guest string, value, from, to float64, end int, text string) {
 	key := [2]string{kind, guest}
 	l := w.levels[key]
@@ -183,7 +188,7 @@ func (w *Watch) see(kind, guest string, value, from, to float64, end int, text s
 	}
 }
 
-// hours is a long time for people.
+// formatRoughly formats a long duration in whole minutes, hours or days.
 func hours(d time.Duration) string {
 	if d < 90*time.Minute {
 		return fmt.Sprintf("%.0f minutes", d.Minutes())

@@ -1,9 +1,10 @@
-// Package throttle bounds what clients can take from the agent: connections, requests in flight,
-// processor time and bandwidth. Leases and checkpoints share the process with the API and the web
-// console, and must not notice their load.
+// Package throttle limits the resources that clients can take from the agent: connections, requests
+// in flight, CPU time and bandwidth. Leases and checkpoints share the process with the API and the
+// web console, and must not be affected by their load.
 //
 // Invariants:
-//   - every queue has a length and a timeout, and a request is refused before any of it is carried out;
-//   - waiting clients take turns, however many requests each has queued;
-//   - a new connection is accepted at the cost of an idle one, never at the cost of an admitted request.
+//   - Every queue has a maximum length and a timeout, and a request is refused before any part of
+//     it is executed.
+//   - Waiting clients are served round-robin, however many requests each has queued.
+//   - A new connection may evict an idle one, but never one with an admitted request.
 package throttle

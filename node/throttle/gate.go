@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Reasons for a refusal.
+// Errors with which a Gate refuses a request.
 var (
 	ErrClientLimit = errors.New("this client has too many requests in progress")
 	ErrOverloaded  = errors.New("the agent has too many requests in progress")
@@ -17,10 +17,10 @@ var (
 // Limit is a maximum for one client and for all clients together.
 type Limit struct{ PerClient, Total int }
 
-// Gate is a semaphore with a bounded queue in which clients take turns.
+// Gate is a semaphore with a bounded queue that serves clients round-robin.
 type Gate struct {
 	Active, Queued Limit
-	Timeout        time.Duration // of the wait in the queue
+	Timeout        time.Duration // maximum wait in the queue
 
 	mu             sync.Mutex
 	clients        map[string]*client
@@ -34,7 +34,8 @@ type client struct {
 	turn   uint64 // the lowest is served next
 }
 
-// Enter waits for a slot. The caller must call leave, which may be called more than once.
+// Enter waits for a slot for the named client. The caller must call leave to free the slot; leave
+// is idempotent.
 func (g *Gate) Enter(ctx context.Context, name string) (leave func(), err error) {
 	c, admitted, err := g.enqueue(name)
 	if err != nil {
@@ -59,7 +60,7 @@ func (g *Gate) Enter(ctx context.Context, name string) (leave func(), err error)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.withdraw(name, c, admitted) {
-		return leave, nil // admitted in the same instant
+		return leave, nil // admitted concurrently with the timeout or cancel
 	}
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -99,7 +100,7 @@ func (g *Gate) enqueue(name string) (c *client, admitted chan struct{}, err erro
 	return nil, nil, err
 }
 
-// admit hands the free slots to the clients whose turn it is.
+// admit gives the free slots to the next clients in turn. The caller holds g.mu.
 func (g *Gate) admit() {
 	for g.active < g.Active.Total && g.queued > 0 {
 		var next *client
@@ -120,7 +121,8 @@ func (g *Gate) admit() {
 	}
 }
 
-// withdraw takes a request out of the queue, and reports whether it was still there.
+// withdraw removes a request from the queue and reports whether it was still queued. The caller
+// holds g.mu.
 func (g *Gate) withdraw(name string, c *client, admitted chan struct{}) bool {
 	i := slices.Index(c.queue, admitted)
 	if i < 0 {

@@ -15,35 +15,35 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Limits are those of a Lane.
+// Limits configure a Lane.
 type Limits struct {
-	Active, Queued Limit         // requests in progress, and waiting
-	Timeout        time.Duration // of the wait for a slot, and of the wait for a worker
+	Active, Queued Limit         // requests in progress and waiting
+	Timeout        time.Duration // applies separately to the waits for a slot and for a worker
 
-	// A request needs one of the workers until the first byte of its answer, but for no longer than
-	// Hold, because it may be waiting for QEMU or the peer. The worker then rests for Rest times the
-	// processor time that was used, so a lane takes at most Workers/(1+Rest) processors.
+	// A request occupies one of the Workers until the first byte of its response, but for at most
+	// Hold, because it may be waiting for QEMU or the peer. The worker then idles for Rest times
+	// the CPU time used, so a lane consumes at most Workers/(1+Rest) CPUs.
 	Workers, Rest int
 	Hold          time.Duration
 
-	Body      int           // bytes of a request's body
-	Bandwidth int           // bytes a second of all answers together; 0: unlimited
-	Stall     time.Duration // a write that takes longer ends the request; 0: never
+	Body      int           // maximum request body size in bytes
+	Bandwidth int           // bytes per second for all responses; 0 is unlimited
+	Stall     time.Duration // a slower write aborts the request; 0 disables this
 	Anonymous bool          // clients are not authenticated, so their connections stay evictable
 }
 
 const (
-	smallBody   = 4 << 10  // is read before the request takes a slot
-	largeBody   = 64 << 10 // few requests with a larger body are in progress at once
+	smallBody   = 4 << 10  // read before the request takes a slot
+	largeBody   = 64 << 10 // only a few larger requests may run at once
 	bodyTimeout = 30 * time.Second
-	chunk       = 32 << 10 // bytes of an answer that are paced at a time
-	flushCost   = 1 << 10  // a flush costs about as much as copying so many bytes
+	chunk       = 32 << 10 // response bytes paced at a time
+	flushCost   = 1 << 10  // a flush costs about as much as copying this many bytes
 )
 
-// ErrBody is wrapped by the error about a body that is too large or incomplete.
+// ErrBody is wrapped by errors for a request body that is too large or incomplete.
 var ErrBody = errors.New("read the request")
 
-// Lane admits HTTP requests of one class.
+// Lane is the admission control for one class of HTTP requests.
 type Lane struct {
 	limits                Limits
 	slots, workers, large Gate
@@ -51,7 +51,7 @@ type Lane struct {
 	cpuTime               func() time.Duration
 }
 
-// NewLane returns a lane without requests.
+// NewLane returns an idle lane with the given limits.
 func NewLane(limits Limits) *Lane {
 	l := &Lane{
 		limits: limits, cpuTime: processTime, bandwidth: rate.NewLimiter(rate.Inf, 0),
@@ -71,8 +71,8 @@ func processTime() time.Duration {
 	return time.Duration(used.Nano())
 }
 
-// Serve passes a client's request to next when it is its turn. After an error, next has not been
-// called and nothing has been written: see Status.
+// Serve passes a client's request to next once it is admitted. If Serve returns an error, next was
+// not called and nothing was written; Status gives the HTTP status to send.
 func (l *Lane) Serve(w http.ResponseWriter, r *http.Request, client string, next http.Handler) error {
 	// A client that withholds a small body occupies only its connection, which can be evicted.
 	early := l.limits.Body <= smallBody || r.ContentLength >= 0 && r.ContentLength <= smallBody
@@ -115,15 +115,15 @@ func (l *Lane) Serve(w http.ResponseWriter, r *http.Request, client string, next
 	paced := &pacedWriter{ResponseWriter: w, ctx: r.Context(), lane: l, worked: worked}
 	next.ServeHTTP(paced, r)
 	if paced.dropped.Load() {
-		abort(w) // the client must not take a part of the answer for all of it
+		abort(w) // the client must not mistake a truncated response for a complete one
 	}
 	return nil
 }
 
-// abort ends a request without completing its answer: HTTP/1 closes the connection, and HTTP/2
+// abort ends a request without completing its response: HTTP/1 closes the connection, and HTTP/2
 // resets the stream.
 func abort(w http.ResponseWriter) {
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0)) // a closed connection needs none
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0)) // fails only on a closed connection
 }
 
 func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err error) {
@@ -131,7 +131,7 @@ func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err e
 		return 0, nil
 	}
 	control := http.NewResponseController(w)
-	_ = control.SetReadDeadline(time.Now().Add(bodyTimeout)) // a closed connection needs none
+	_ = control.SetReadDeadline(time.Now().Add(bodyTimeout)) // fails only on a closed connection
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, int64(l.limits.Body)))
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrBody, err)
@@ -141,7 +141,7 @@ func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err e
 	return len(body), nil
 }
 
-// work takes a worker. done frees it after its rest, and may be called more than once.
+// acquireWorker waits for a worker. done frees the worker after its idle period, and is idempotent.
 func (l *Lane) work(ctx context.Context, client string) (done func(), err error) {
 	leave, err := l.workers.Enter(ctx, client)
 	if err != nil {
@@ -149,7 +149,7 @@ func (l *Lane) work(ctx context.Context, client string) (done func(), err error)
 	}
 	began, before := time.Now(), l.cpuTime()
 	rest := sync.OnceFunc(func() {
-		// Either figure is an upper bound of what this request has used.
+		// Wall time and process CPU time are both upper bounds on this request's CPU time.
 		used := min(time.Since(began), l.cpuTime()-before)
 		time.AfterFunc(time.Duration(l.limits.Rest)*used, leave)
 	})
@@ -157,7 +157,7 @@ func (l *Lane) work(ctx context.Context, client string) (done func(), err error)
 	return sync.OnceFunc(func() { hold.Stop(); rest() }), nil
 }
 
-// Status returns the HTTP status for an error of Serve, and sets Retry-After if a retry can help.
+// Status returns the HTTP status for an error from Serve, and sets Retry-After if a retry can help.
 func Status(w http.ResponseWriter, err error) int {
 	if errors.Is(err, ErrBody) {
 		return http.StatusBadRequest
@@ -169,7 +169,7 @@ func Status(w http.ResponseWriter, err error) int {
 	return http.StatusServiceUnavailable
 }
 
-// pacedWriter writes an answer within its lane's bandwidth.
+// pacedWriter writes a response within its lane's bandwidth limit.
 type pacedWriter struct {
 	http.ResponseWriter
 	ctx     context.Context
@@ -178,7 +178,7 @@ type pacedWriter struct {
 	dropped atomic.Bool
 }
 
-// Unwrap is for http.ResponseController.
+// Unwrap returns the underlying writer, for http.ResponseController.
 func (p *pacedWriter) Unwrap() http.ResponseWriter { return p.ResponseWriter }
 
 func (p *pacedWriter) Write(data []byte) (written int, err error) {
@@ -195,7 +195,7 @@ func (p *pacedWriter) Write(data []byte) (written int, err error) {
 	return written, err
 }
 
-// FlushError is for http.ResponseController.
+// FlushError flushes within the bandwidth limit. http.ResponseController calls it.
 func (p *pacedWriter) FlushError() error {
 	return p.pace(flushCost, http.NewResponseController(p.ResponseWriter).Flush)
 }
@@ -208,7 +208,8 @@ func (p *pacedWriter) pace(cost int, write func() error) error {
 		}
 	}
 	if stall := p.lane.limits.Stall; stall > 0 {
-		// HTTP/2 ends a stream at its deadline even if nothing is being written.
+		// Clear the deadline afterwards, because HTTP/2 resets a stream at its deadline even when
+		// idle.
 		control := http.NewResponseController(p.ResponseWriter)
 		_ = control.SetWriteDeadline(time.Now().Add(stall))
 		defer func() { _ = control.SetWriteDeadline(time.Time{}) }()

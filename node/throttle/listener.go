@@ -10,8 +10,9 @@ import (
 	"time"
 )
 
-// Guard applies the table to an HTTP server whose handler is set, and returns the listener that
-// the server must serve. A ConnContext of the server sees the connections of the given listener.
+// Guard applies the table's limits to an HTTP server, whose Handler must already be set, and
+// returns the listener to serve. The server's own ConnContext still receives the connections of the
+// original listener.
 func (t *Table) Guard(server *http.Server, listener net.Listener) net.Listener {
 	next, annotate := server.Handler, server.ConnContext
 	server.ConnContext = func(ctx context.Context, accepted net.Conn) context.Context {
@@ -28,7 +29,7 @@ func (t *Table) Guard(server *http.Server, listener net.Listener) net.Listener {
 		e := entryOf(r.Context())
 		defer e.count(-1)
 		if !e.count(1) {
-			abort(w) // even a refusal could wait for a client that does not read
+			abort(w) // even writing a refusal could block on a client that does not read
 			return
 		}
 		next.ServeHTTP(w, r)
@@ -87,12 +88,12 @@ func (g *guarded) Accept() (net.Conn, error) {
 type conn struct {
 	net.Conn
 	entry  *Entry
-	signed atomic.Pointer[func()] // ends the turn that beginHandshake took
+	signed atomic.Pointer[func()] // releases the handshake slot taken by beginHandshake
 }
 
-// beginHandshake waits for the connection's turn, which lasts until the server writes its reply.
-// Go runs goroutines in the order in which they became ready, so hundreds of parallel handshakes
-// would all run before the renewal of a lease.
+// beginHandshake waits for the handshake slot, which the connection holds until the server writes
+// its reply. Handshakes are serialized because Go runs goroutines in the order they became ready,
+// so hundreds of parallel handshakes would all run before a lease renewal.
 func (c *conn) beginHandshake(signing *Gate) error {
 	if err := c.entry.Handshake(); err != nil {
 		return err
@@ -113,7 +114,8 @@ func (c *conn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// Read paces what a source sends, which bounds the work for bytes that never become a request.
+// Read rate-limits a source's inbound bytes, which bounds the work spent on data that never becomes
+// a request.
 func (c *conn) Read(p []byte) (int, error) {
 	limit := c.entry.table.Inbound
 	if limit == 0 {

@@ -10,15 +10,15 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Table limits connections by their source. When it is full, a new connection evicts the least
-// recently used one of its own source, or else of the source that has the most. Refusing the new
-// connection instead would let idle connections lock everybody out.
+// ConnTable limits connections per source. When a limit is reached, a new connection evicts the
+// least recently used one of its own source, or else of the source with the most connections.
+// Refusing new connections instead would let idle ones lock everybody out.
 type Table struct {
 	Limit Limit
-	// Handshakes is how many TLS handshakes a second one source may begin. All sources together may
-	// begin twice as many.
+	// Handshakes is the number of TLS handshakes per second allowed for one source. The total for
+	// all sources is twice that.
 	Handshakes int
-	Inbound    int // bytes a second that a Listener reads from one source; 0: unlimited
+	Inbound    int // bytes per second read from one source; 0 is unlimited
 
 	mu         sync.Mutex
 	sources    map[string]*source
@@ -33,24 +33,24 @@ type source struct {
 	handshakes, inbound *rate.Limiter
 }
 
-// Entry is a connection in a Table.
+// Entry is a connection in a ConnTable.
 type Entry struct {
 	table  *Table
 	name   string
 	source *source
 	conn   net.Conn
-	ctx    context.Context // ends when the entry is removed
+	ctx    context.Context // cancelled when the entry is removed
 	cancel context.CancelFunc
 
-	// The table's lock guards the rest.
+	// table.mu guards the remaining fields.
 	used     uint64
-	requests int // HTTP/2 carries many at once, and each counts as a connection
+	requests int // concurrent HTTP/2 requests each count as a connection
 	pins     int
 }
 
 func (e *Entry) weight() int { return max(1, e.requests) }
 
-// Source names where a connection comes from: an IPv4 address, an IPv6 /64, or a local process.
+// Source identifies the origin of a connection: an IPv4 address, an IPv6 /64, or a local process.
 func Source(conn net.Conn) string {
 	if local, ok := conn.(*net.UnixConn); ok {
 		return Process(peerPID(local))
@@ -65,10 +65,11 @@ func Source(conn net.Conn) string {
 	return addr.IP.Mask(net.CIDRMask(64, 128)).String() + "/64"
 }
 
-// Process is the Source of the connections that a local process makes to a unix socket.
+// ProcessSource returns the Source of a local process's connections to a unix socket.
 func Process(pid int) string { return fmt.Sprint("process ", pid) }
 
-// peerPID returns 0 if the process is unknown, as it is from another PID namespace.
+// peerPID returns the client's PID, or 0 if it is unknown, as for a process in another PID
+// namespace.
 func peerPID(conn *net.UnixConn) (pid int) {
 	if raw, err := conn.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
@@ -87,7 +88,8 @@ func perSecond(n, burst int) *rate.Limiter {
 	return rate.NewLimiter(rate.Limit(n), max(1, burst))
 }
 
-// Add enters a connection. If only pinned connections could make room, Add closes the new one and returns nil.
+// Add registers a connection. If only evicting pinned connections could make room, Add closes the
+// new one and returns nil.
 func (t *Table) Add(conn net.Conn) *Entry {
 	e := &Entry{table: t, name: Source(conn), conn: conn}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
@@ -108,7 +110,8 @@ func (t *Table) Add(conn net.Conn) *Entry {
 	return e
 }
 
-// grow adds weight to an entry, and reports whether evicting others has restored the limits.
+// grow adds weight to an entry, evicts other entries as needed, and reports whether the limits are
+// met.
 func (t *Table) grow(e *Entry, weight int) bool {
 	t.uses++
 	e.used = t.uses
@@ -124,7 +127,7 @@ func (t *Table) grow(e *Entry, weight int) bool {
 	return true
 }
 
-// victim chooses the entry that makes room for e, or returns nil.
+// victim returns the entry to evict in favour of e, or nil.
 func (t *Table) victim(e *Entry) (victim *Entry) {
 	for _, s := range t.sources {
 		if s != e.source && (e.source.weight > t.Limit.PerClient || s.weight < e.source.weight) {
@@ -144,7 +147,7 @@ func (t *Table) victim(e *Entry) (victim *Entry) {
 
 func (t *Table) evict(e *Entry) {
 	t.remove(e)
-	_ = e.conn.Close() // its owner sees the error
+	_ = e.conn.Close() // the connection's user gets an I/O error
 }
 
 func (t *Table) remove(e *Entry) {
@@ -159,14 +162,14 @@ func (t *Table) remove(e *Entry) {
 	}
 }
 
-// Remove takes the connection out of the table without closing it. It may be called more than once.
+// Remove takes the connection out of the table without closing it. It is idempotent.
 func (e *Entry) Remove() {
 	e.table.mu.Lock()
 	defer e.table.mu.Unlock()
 	e.table.remove(e)
 }
 
-// Handshake waits until the connection may begin a TLS handshake.
+// WaitHandshake waits until the rate limits allow the connection to begin a TLS handshake.
 func (e *Entry) Handshake() error {
 	if err := e.source.handshakes.Wait(e.ctx); err != nil {
 		return err
@@ -174,7 +177,8 @@ func (e *Entry) Handshake() error {
 	return e.table.handshakes.Wait(e.ctx)
 }
 
-// count adds to the number of requests on the connection, and reports whether they fit.
+// addRequests adjusts the number of requests on the connection, and reports whether they fit within
+// the limits.
 func (e *Entry) count(requests int) bool {
 	e.table.mu.Lock()
 	defer e.table.mu.Unlock()

@@ -58,7 +58,7 @@ func TestGateRefuses(t *testing.T) {
 		}
 		var waiting sync.WaitGroup
 		leaveA := enter(t, g, "a")
-		waiting.Go(func() { ask(t.Context(), "a", ErrClientLimit) }) // by the timeout
+		waiting.Go(func() { ask(t.Context(), "a", ErrClientLimit) }) // times out
 		synctest.Wait()
 		ask(t.Context(), "a", ErrClientLimit) // its queue is full
 		leaveB := enter(t, g, "b")
@@ -83,7 +83,7 @@ func TestGateRefuses(t *testing.T) {
 	})
 }
 
-// flood sends requests from 50 goroutines for 10 s of the test's clock.
+// flood sends requests from 50 goroutines for 10 s of simulated time.
 func flood(t *testing.T, lane *Lane, handler http.HandlerFunc) {
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(10*time.Second, cancel)
@@ -110,13 +110,13 @@ func TestLaneBoundsProcessorTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var served atomic.Int64
 		flood(t, testLane(0), func(http.ResponseWriter, *http.Request) { <-time.After(10 * time.Millisecond); served.Add(1) })
-		if n := served.Load(); n < 500 || n > 502 { // half a processor
+		if n := served.Load(); n < 500 || n > 502 { // half a CPU
 			t.Errorf("%d requests of 10 ms in 10 s", n)
 		}
 	})
 }
 
-// TestWaitingRequestsFreeTheirWorkers: requests that wait for a hung QEMU do not stop the lane.
+// Requests that wait for a hung QEMU do not block the lane.
 func TestWaitingRequestsFreeTheirWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lane := testLane(0)
@@ -159,7 +159,7 @@ func TestLaneBoundsBodies(t *testing.T) {
 	}
 }
 
-// TestCutAnswerIsAnError: an agent that stops during a paced answer does not end it as if it were complete.
+// A paced response that is cut short by an agent shutdown does not look complete to the client.
 func TestCutAnswerIsAnError(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
 		lane := testLane(1)
@@ -210,7 +210,7 @@ func TestOneHandshakeAtATime(t *testing.T) {
 	})
 }
 
-// remote is a connection that records whether it was closed.
+// fakeConn is a connection that records whether it was closed.
 type remote struct {
 	net.Conn
 	ip     string

@@ -28,30 +28,32 @@ var nameForm = regexp.MustCompile(`^[a-z0-9][a-z0-9._@-]*$`)
 
 type account struct {
 	Role    api.Role
-	Salt    string // empty: it is a token
+	Salt    string // empty for a token
 	Hash    string
-	Expires time.Time // zero: never
+	Expires time.Time // zero if the account never expires
 }
 
 func (a account) holds() bool {
 	return a.Hash != "" && (a.Expires.IsZero() || time.Now().Before(a.Expires))
 }
 
-// Keys are all that open this node.
+// Authenticator manages the users, tokens, sessions and login links that give access to this node.
 type Keys struct {
-	// Rounds is the cost of a password hash. Only tests lower it: stored hashes depend on it.
+	// Rounds is the PBKDF2 iteration count. Only tests may lower it, because stored hashes depend
+	// on it.
 	Rounds int
 
 	accounts records.Settings[account]
 	record   func(kind, text string)
-	hashing  chan struct{} // one at a time: the processors are the guests'
+	hashing  chan struct{} // allows one hash at a time, to leave the CPUs to the guests
 
 	mu       sync.Mutex
-	sessions map[string]session // by hash
+	sessions map[string]session // by hash of the secret
 	attempts attempts
 }
 
-// New has them in a database. share tells the other node of a change, record the events.
+// NewAuthenticator returns an Authenticator that stores its accounts in db. share notifies the peer
+// of a change, and record logs an event.
 func New(db *store.DB, share func(), record func(kind, text string)) *Keys {
 	return &Keys{
 		accounts: records.Settings[account]{DB: db, Kind: "account", Share: share},

@@ -13,42 +13,43 @@ import (
 	"vmctl/node/api"
 )
 
-// How long things hold.
+// Lifetimes and limits of logins.
 const (
 	LinkLife    = 10 * time.Minute
 	SessionLife = 12 * time.Hour
 	Lockout     = 5 * time.Minute
 
-	mostAttempts = 10 // of an address within a Lockout
-	mostSessions = 64 // of one user
+	mostAttempts = 10 // per address within a LockoutPeriod
+	mostSessions = 64 // per user
 	mostKept     = 10_000
 )
 
-// Why somebody does not come in.
+// Login errors.
 var (
 	ErrWrong   = errors.New("the name or the password is wrong, or the link was used or is too old")
 	ErrTooMany = errors.New("too many attempts: try again in five minutes")
 )
 
-// Person is who makes a request.
+// Principal is the authenticated user or token that makes a request.
 type Person struct {
 	Name string   `json:"name"`
 	Role api.Role `json:"role"`
 }
 
-// session is in memory only: a host whose disk is full lets people in all the same.
+// session is a login session or an unused login link. Sessions are not persisted, so logins work
+// even when the disk is full.
 type session struct {
 	Person
-	proof string // the account's hash, with which it ends; empty: root has printed a link
+	proof string // password hash at login, so a change ends the session; empty for root's link
 	ends  time.Time
-	link  bool // it is good for one login, and nothing else
+	link  bool // valid for one login and nothing else
 }
 
 func (k *Keys) begin(s session, life time.Duration) string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	maps.DeleteFunc(k.sessions, func(_ string, s session) bool { return time.Now().After(s.ends) })
-	// A user's further session ends that user's oldest, and nobody else's.
+	// At the limit, evict this user's oldest session, never another user's.
 	own, oldest := 0, ""
 	for sum, other := range k.sessions {
 		if other.Name == s.Name && other.proof == s.proof {
@@ -66,32 +67,33 @@ func (k *Keys) begin(s session, life time.Duration) string {
 	return secret
 }
 
-// Link is a secret that logs an administrator in, once.
+// NewLoginLink returns the secret of a one-time login link for an administrator.
 func (k *Keys) Link() string {
 	return k.begin(session{Person: Person{"root", api.Administer}, link: true}, LinkLife)
 }
 
-// End ends a session.
+// EndSession invalidates the session with the given secret.
 func (k *Keys) End(secret string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	delete(k.sessions, hash(secret))
 }
 
-// EndAll ends all sessions and links.
+// EndAllSessions invalidates all sessions and login links.
 func (k *Keys) EndAll() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	clear(k.sessions)
 }
 
-// Who is whose token or session a secret is.
+// Authenticate returns the principal of a token or session secret, and reports whether the secret
+// is valid.
 func (k *Keys) Who(secret string) (Person, bool) {
 	sum := hash(secret)
 	k.mu.Lock()
 	s := k.sessions[sum]
 	k.mu.Unlock()
-	all, _ := k.accounts.All() // without them links alone open
+	all, _ := k.accounts.All() // on error, only sessions from login links are valid
 	for name, a := range all {
 		if a.Salt == "" && a.Hash == sum && a.holds() {
 			return Person{name, a.Role}, true
@@ -101,13 +103,14 @@ func (k *Keys) Who(secret string) (Person, bool) {
 	return s.Person, !s.link && time.Now().Before(s.ends) && (s.proof == "" || a.Hash == s.proof && a.holds())
 }
 
-// LogIn begins a session for a user's password, or for a link, which has no name.
+// LogIn starts a session and returns its secret. secret is either the named user's password or a
+// login link, which needs no name.
 func (k *Keys) LogIn(ctx context.Context, from netip.Addr, name, secret string) (string, error) {
 	k.mu.Lock()
 	s := k.sessions[hash(secret)]
 	linked := s.link && time.Now().Before(s.ends)
 	tried := 0
-	if linked { // nobody guesses one, so others cannot lock root out
+	if linked { // links cannot be guessed, so they bypass the lockout and root always gets in
 		delete(k.sessions, hash(secret))
 	} else {
 		tried = k.attempts.count(from, 1)
@@ -133,7 +136,7 @@ func (k *Keys) LogIn(ctx context.Context, from netip.Addr, name, secret string) 
 	return k.begin(s, SessionLife), nil
 }
 
-// byPassword takes as long for a name that nobody has.
+// checkPassword verifies a user's password. It takes the same time for an unknown name.
 func (k *Keys) byPassword(ctx context.Context, name, password string) (session, error) {
 	all, err := k.accounts.All()
 	if err != nil {
@@ -152,7 +155,7 @@ func (k *Keys) byPassword(ctx context.Context, name, password string) (session, 
 	return session{Person: Person{name, a.Role}, proof: a.Hash}, nil
 }
 
-// attempts are those that have failed, or are under way, by where they come from.
+// loginAttempts counts failed and pending logins by source address.
 type attempts map[netip.Prefix]attempt
 
 type attempt struct {
@@ -163,7 +166,7 @@ type attempt struct {
 func (all attempts) count(from netip.Addr, more int) int {
 	maps.DeleteFunc(all, func(_ netip.Prefix, a attempt) bool { return time.Since(a.since) > Lockout })
 	from = from.Unmap()
-	network, _ := from.Prefix(min(64, from.BitLen())) // in IPv6 anybody has so many
+	network, _ := from.Prefix(min(64, from.BitLen())) // an IPv6 client controls a whole /64
 	a, known := all[network]
 	if !known && len(all) >= mostKept {
 		return mostKept

@@ -8,7 +8,8 @@ import (
 	"vmctl/node/api"
 )
 
-// Auditor records what the console refuses. The agent records the calls that reach its socket.
+// Auditor records the requests that the console rejects. The agent itself records the calls that
+// reach its socket.
 type Auditor interface {
 	Denied(r *http.Request, user, reason string)
 	LoginFailed(r *http.Request, user, reason string)
@@ -20,19 +21,20 @@ func (s *Server) denied(r *http.Request, user, reason string) {
 	}
 }
 
-// loginFailed names the account only if it exists: a wrong name may be a password.
+// loginFailed records a failed login. It includes the name only if that account exists, because an
+// unknown name may be a mistyped password.
 func (s *Server) loginFailed(r *http.Request, name string, err error) {
 	if s.Audit == nil {
 		return
 	}
-	accounts, _ := s.Accounts() // without them no name is known
+	accounts, _ := s.Accounts() // on error, the name is omitted
 	if name = strings.ToLower(strings.TrimSpace(name)); !slices.ContainsFunc(accounts, func(a api.Account) bool { return a.Name == name }) {
 		name = ""
 	}
 	s.Audit.LoginFailed(r, name, err.Error())
 }
 
-// sameOrigin refuses the calls that a page of another site has a browser make.
+// sameOrigin rejects cross-origin browser requests, as protection against CSRF.
 func (s *Server) sameOrigin(next http.Handler) http.Handler {
 	protection := http.NewCrossOriginProtection()
 	protection.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -43,7 +45,8 @@ func (s *Server) sameOrigin(next http.Handler) http.Handler {
 	return protection.Handler(next)
 }
 
-// as returns the request with a context in which calls to the agent are made in the person's name.
+// withCaller returns the request with a context that attributes calls to the agent to the
+// principal.
 func as(who Person, r *http.Request) *http.Request {
 	return r.WithContext(api.WithCaller(r.Context(), api.Caller{User: who.Name, Address: r.RemoteAddr}))
 }

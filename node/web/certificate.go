@@ -22,12 +22,13 @@ import (
 	"vmctl/vm/parse"
 )
 
-// certificateLife is the longest that Apple's systems take.
+// certificateLifetime stays within the longest validity that Apple's systems accept.
 const certificateLife = 820 * 24 * time.Hour
 
 var making sync.Mutex
 
-// certificate is the user's, or one of this node's own that is valid.
+// certificate returns the user's certificate if one is configured. Otherwise it returns the node's
+// self-signed certificate, which it creates if it is missing or expired.
 func (s *Server) certificate(options api.ConsoleOptions) (*tls.Certificate, error) {
 	if options.Certificate+options.Key != "" {
 		return load(options.Certificate, cmp.Or(options.Key, options.Certificate))
@@ -71,7 +72,7 @@ func (s *Server) sign(public, private string) error {
 	if s.Host != "" && net.ParseIP(s.Host) == nil {
 		own.DNSNames = append(own.DNSNames, s.Host)
 	}
-	addresses, _ := net.InterfaceAddrs() // its names do without
+	addresses, _ := net.InterfaceAddrs() // on error, the certificate has only DNS names
 	for _, a := range addresses {
 		if network, ok := a.(*net.IPNet); ok {
 			own.IPAddresses = append(own.IPAddresses, network.IP)
@@ -86,7 +87,8 @@ func (s *Server) sign(public, private string) error {
 		os.WriteFile(public, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o644))
 }
 
-// nameIn is what to call this host in a link, so that the certificate is good for it.
+// linkHost returns the host name or address for a login link, preferring one that the certificate
+// is valid for.
 func (s *Server) nameIn(leaf *x509.Certificate) string {
 	own, _ := os.Hostname()
 	names := []string{s.Host}

@@ -1,13 +1,13 @@
-// Package web serves the console's pages, and the API over HTTPS to who has a session or a token.
+// Package web serves the web console, and the API over HTTPS to clients that have a session or a
+// token.
+//
+// An Authenticator manages access. Users and tokens are replicated to both nodes; sessions and
+// one-time login links are local to this node.
 //
 // Invariants:
-//   - Of guests and hosts it knows only what the API's socket says.
-//   - A call is passed on only if package openapi lists it, with a role that the caller has; it ends
-//     when the caller's session or token does.
-//   - Pages load nothing from elsewhere, and what anybody wrote is text in them.
-//
-// # Access (files access*.go)
-//
-// This part knows who may come in over the network: users and tokens, which both nodes have,
-// and this node's links and sessions. Of a secret only a hash is stored.
+//   - Everything the package knows about guests and hosts comes from the agent's API socket.
+//   - A call is proxied only if package openapi lists it and the caller has the required role. The
+//     call is cancelled when the caller's session or token becomes invalid.
+//   - Pages load nothing from other origins, and render user input as text, never as markup.
+//   - Secrets are stored only as hashes.
 package web

@@ -16,24 +16,24 @@ import (
 	"vmctl/node/task"
 )
 
-// policy lets styles be inline, which the terminal needs; no script is.
+// contentSecurityPolicy allows inline styles, which the terminal needs, but no inline scripts.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// Codes of failures that the socket does not have.
+// Error codes that only the HTTPS API returns, not the agent's socket.
 const (
 	unknown   api.Code = "unauthorized"
 	forbidden api.Code = "forbidden"
 )
 
-// strangerBound is for all of a request of somebody who is not known.
+// anonymousTimeout limits the total duration of an unauthenticated request.
 const strangerBound = time.Minute
 
 func (s *Server) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/", page)
 	mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) {
-		document, _ := openapi.Document() // a test makes it
+		document, _ := openapi.Document() // a test proves that it cannot fail
 		answer(w, http.StatusOK, json.RawMessage(document))
 	})
 	mux.HandleFunc("POST /session", s.logIn)
@@ -62,7 +62,7 @@ func (s *Server) handler() http.Handler {
 		for name, value := range map[string]string{
 			"Content-Security-Policy": policy, "X-Content-Type-Options": "nosniff", "Referrer-Policy": "same-origin", "Cache-Control": "no-store",
 			"Cross-Origin-Resource-Policy": "same-origin", "Cross-Origin-Opener-Policy": "same-origin",
-			"X-Accel-Buffering": "no", // nginx would hold streams back
+			"X-Accel-Buffering": "no", // or nginx would buffer streams
 		} {
 			w.Header().Set(name, value)
 		}
@@ -73,20 +73,21 @@ func (s *Server) handler() http.Handler {
 
 func until(w http.ResponseWriter, end time.Time) {
 	c := http.NewResponseController(w)
-	_, _ = c.SetReadDeadline(end), c.SetWriteDeadline(end) // a connection that is gone needs none
+	_, _ = c.SetReadDeadline(end), c.SetWriteDeadline(end) // fails only on a closed connection
 }
 
 func answer(w http.ResponseWriter, status int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(value) // nobody could be told
+	_ = json.NewEncoder(w).Encode(value) // a write error cannot be reported to the client
 }
 
 func refuse(w http.ResponseWriter, status int, err *api.Error) {
 	answer(w, status, map[string]*api.Error{"error": err})
 }
 
-// cookie has the port in its name: browsers keep none apart, and tunnels lead to many hosts by one name.
+// sessionCookie returns the session cookie. Its name includes the port, because browsers share
+// cookies across ports and tunnels can reach many hosts under one name.
 func cookie(r *http.Request, secret string, seconds int) *http.Cookie {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return &http.Cookie{Name: "__Host-vmctl" + port, Value: secret, Path: "/", MaxAge: seconds, Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode}
@@ -126,7 +127,8 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// only serves who has a role, for as long as they do.
+// requireRole returns a handler that calls serve only for principals with the role. It cancels the
+// request when the session or token becomes invalid.
 func (s *Server) only(role api.Role, serve func(http.ResponseWriter, *http.Request, Person)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		secret := secretOf(r)

@@ -9,14 +9,15 @@ import (
 	"vmctl/node/throttle"
 )
 
-// docs/limits.md states the limits of this file.
+// The limits in this file are documented in docs/limits.md.
 const (
 	queueTimeout = 5 * time.Second
 	// refusalDelay slows down clients that ignore Retry-After.
 	refusalDelay = 500 * time.Millisecond
 )
 
-// roleLanes are the lanes of one role. Each role has its own, so no number of viewers delays an administrator.
+// roleLanes returns the lanes for one role. Each role has its own, so viewers can never delay an
+// administrator.
 func roleLanes() api.Lanes {
 	base := throttle.Limits{
 		Queued: throttle.Limit{PerClient: 64, Total: 256}, Timeout: queueTimeout,
@@ -25,12 +26,12 @@ func roleLanes() api.Lanes {
 	reads, streams, changes := base, base, base
 	reads.Active, reads.Workers, reads.Hold = throttle.Limit{PerClient: 8, Total: 16}, 2, time.Second
 	streams.Active = throttle.Limit{PerClient: 32, Total: 128}
-	// Ending a change whose client has stopped reading would abort its work.
+	// No stall timeout: ending a change because its client stopped reading would abort the work.
 	changes.Active, changes.Body, changes.Stall = throttle.Limit{PerClient: 16, Total: 32}, api.MaxBody, 0
 	return api.Lanes{Reads: throttle.NewLane(reads), Streams: throttle.NewLane(streams), Changes: throttle.NewLane(changes)}
 }
 
-// anonymousLanes are for clients that are known only by their address.
+// anonymousLanes returns the lanes for unauthenticated clients, which are identified by address.
 func anonymousLanes() (requests, logins *throttle.Lane) {
 	limits := throttle.Limits{
 		Active: throttle.Limit{PerClient: 16, Total: 64}, Queued: throttle.Limit{PerClient: 128, Total: 512}, Timeout: queueTimeout,
@@ -55,10 +56,10 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 			lane, client, user = roles[who.Role].For(r), who.Name, who.Name
 		}
 		if err := lane.Serve(w, r, client, next); err != nil {
-			if r.Context().Err() == nil { // a client that has left was not refused
+			if r.Context().Err() == nil { // a client that disconnected was not refused
 				s.denied(r, user, err.Error())
 			}
-			<-time.After(refusalDelay) // also if the client has cancelled, so that the request still counts
+			<-time.After(refusalDelay) // even after a cancel, so that the request still counts
 			until(w, time.Now().Add(queueTimeout))
 			api.Refuse(w, err)
 		}
@@ -66,9 +67,9 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 	server.HTTP2 = &http.HTTP2Config{
 		MaxConcurrentStreams: 100, MaxReadFrameSize: 16 << 10, MaxReceiveBufferPerStream: 64 << 10, MaxReceiveBufferPerConnection: 256 << 10,
 	}
-	// One address may have more than the admitted requests of the two lower roles, which cannot be
-	// evicted: an administrator behind the same proxy still gets in. An HTTP client opens up to two
-	// connections for each request that waits, and evicting those makes it open more.
+	// The per-address limit exceeds the admitted, unevictable requests of the two lower roles, so
+	// an administrator behind the same proxy can still connect. An HTTP client opens up to two
+	// connections per waiting request, and evicting those makes it open more.
 	table := &throttle.Table{Limit: throttle.Limit{PerClient: 1024, Total: 2048}, Handshakes: 100, Inbound: 512 << 10}
 	return table.Guard(server, listener)
 }

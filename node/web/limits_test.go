@@ -13,7 +13,7 @@ import (
 	"vmctl/node/api"
 )
 
-// following plays an agent whose events never end.
+// endlessEvents is a fake agent whose event stream never ends.
 func following(w http.ResponseWriter, r *http.Request) {
 	saying("{}\n")(w, r)
 	if r.URL.Path == "/v1/events" {
@@ -29,7 +29,7 @@ func (s *site) wantStatus(status int, call, body string, header http.Header) {
 	}
 }
 
-// TestIdleConnectionsDoNotLockOut an administrator, even one who has the same address.
+// Idle connections do not lock out an administrator, even one with the same address.
 func TestIdleConnectionsDoNotLockOut(t *testing.T) {
 	s := newSite(t, following)
 	admin, address := s.token(api.Administer), strings.TrimPrefix(s.url, "https://")
@@ -38,7 +38,7 @@ func TestIdleConnectionsDoNotLockOut(t *testing.T) {
 		must(t, err)
 		defer conn.Close()
 	}
-	for range 20 { // more than an address may have in progress
+	for range 20 { // more than the per-address limit of active requests
 		conn, err := tls.Dial("tcp", address, s.client.Transport.(*http.Transport).TLSClientConfig)
 		must(t, err)
 		defer conn.Close()
@@ -59,7 +59,7 @@ func TestStreamsOfOneTokenAreBounded(t *testing.T) {
 		for range 32 {
 			s.wantStatus(200, "GET /v1/events", "", viewer)
 		}
-		// One more than the queue holds is refused without a wait.
+		// The request that overflows the queue is refused immediately.
 		answers := make(chan *http.Response, 65)
 		var clients sync.WaitGroup
 		t.Cleanup(clients.Wait)

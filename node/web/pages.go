@@ -13,13 +13,14 @@ import (
 //go:embed pages
 var pages embed.FS
 
-// kinds do not depend on the host's table of types: a browser runs no module of a wrong one.
+// contentTypes is used instead of the host's MIME table, because browsers refuse to run a module
+// with the wrong type.
 var kinds = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".svg": "image/svg+xml",
 	".js": "text/javascript; charset=utf-8", ".mjs": "text/javascript; charset=utf-8",
 }
 
-// page serves a file of the pages. Libraries are embedded compressed.
+// serveStatic serves an embedded file. Vendored libraries are embedded gzip-compressed.
 func page(w http.ResponseWriter, r *http.Request) {
 	name := path.Join("pages", r.URL.Path)
 	if r.URL.Path == "/" {
@@ -45,5 +46,5 @@ func page(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	_, _ = io.Copy(w, body) // nobody could be told
+	_, _ = io.Copy(w, body) // a write error cannot be reported to the client
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// sources are the files of the pages that are ours, by their path on the site.
+// sources returns the console's files, except vendored ones, by URL path.
 func sources(t *testing.T) map[string]string {
 	all := map[string]string{}
 	must(t, fs.WalkDir(pages, "pages", func(name string, entry fs.DirEntry, err error) error {
@@ -64,7 +64,7 @@ func TestNoPageMakesMarkupOfText(t *testing.T) {
 func TestWordsAreInOneFile(t *testing.T) {
 	all, used := sources(t), map[string]bool{}
 	_, words, _ := strings.Cut(all["/words.js"], "export const t = {")
-	// Without texts and what is nested, the names are left.
+	// Strip string literals and nested objects, leaving only the keys.
 	words = regexp.MustCompile(`{[^{}]*}`).ReplaceAllString(regexp.MustCompile("(?m)^ *//.*|'[^'\n]*'|`[^\n]*?`").ReplaceAllString(words, ""), "")
 	words = regexp.MustCompile(`{[^{}]*}`).ReplaceAllString(words, "")
 	known := map[string]bool{}

@@ -19,9 +19,10 @@ import (
 	"vmctl/node/task"
 )
 
-// passOn has the agent's socket answer.
+// proxyToAgent forwards a call to the agent's socket, and redacts the response unless the caller is
+// an administrator.
 func (s *Server) passOn(w http.ResponseWriter, r *http.Request, who Person) {
-	// Read here: the server closes it with the first word of the answer.
+	// Buffer the body, because the server closes it as soon as the response begins.
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
 	if err != nil {
 		refuse(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
@@ -39,7 +40,7 @@ func (s *Server) passOn(w http.ResponseWriter, r *http.Request, who Person) {
 			api.SetCaller(p.In.Context(), p.Out.Header)
 		},
 		ModifyResponse: func(said *http.Response) error {
-			// Events hold no spec, and there are too many to decode each one again.
+			// Events contain no specs and are too numerous to decode again.
 			if !who.Role.May(api.Administer) && r.Pattern != "GET /v1/events" && strings.HasSuffix(said.Header.Get("Content-Type"), "json") {
 				values := json.NewDecoder(said.Body)
 				said.Body, said.ContentLength = &discreet{Closer: said.Body, values: values}, -1
@@ -54,7 +55,7 @@ func (s *Server) passOn(w http.ResponseWriter, r *http.Request, who Person) {
 	proxy.ServeHTTP(w, r)
 }
 
-// discreet are JSON values without the words of a spec that may hold secrets.
+// redactingReader streams JSON values and removes the spec fields that may contain secrets.
 type discreet struct {
 	io.Closer
 	values *json.Decoder
@@ -67,7 +68,7 @@ func (d *discreet) Read(p []byte) (int, error) {
 		if err := d.values.Decode(&raw); err != nil {
 			return 0, err
 		}
-		if !bytes.Contains(raw, []byte(`"spec"`)) { // a tree of a long list takes ten times its size
+		if !bytes.Contains(raw, []byte(`"spec"`)) { // skip decoding, which takes ten times the size of a long list
 			d.next = *bytes.NewBuffer(append(raw, '\n'))
 			return d.next.Read(p)
 		}
@@ -102,11 +103,11 @@ func hide(value any) {
 	}
 }
 
-// line joins a browser to a guest's screen or serial line.
+// serveGuestConsole connects a WebSocket to a guest's screen or serial console.
 func (s *Server) line(w http.ResponseWriter, r *http.Request, _ Person) {
-	socket, err := websocket.Accept(w, r, nil) // of this origin only
+	socket, err := websocket.Accept(w, r, nil) // same origin only
 	if err != nil {
-		return // it has said why
+		return // Accept has sent the error response
 	}
 	defer socket.CloseNow()
 	agent := api.NewClient(s.Socket)
@@ -129,7 +130,7 @@ func (s *Server) line(w http.ResponseWriter, r *http.Request, _ Person) {
 	defer context.AfterFunc(ctx, func() { guest.Close() })()
 	browser := websocket.NetConn(ctx, socket, websocket.MessageBinary)
 	defer task.Start(ctx, func(context.Context) { _, _ = io.Copy(guest, browser); cancel() })()
-	defer task.Start(ctx, func(ctx context.Context) { // a phone that sleeps would keep the line for ever
+	defer task.Start(ctx, func(ctx context.Context) { // without pings, a sleeping phone would hold the console forever
 		task.Every(ctx, 20*time.Second, func() {
 			bound, done := context.WithTimeout(ctx, time.Minute)
 			defer done()

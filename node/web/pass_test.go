@@ -36,7 +36,7 @@ func TestAgentGetsTheCallAlone(t *testing.T) {
 	header := s.token(api.Operate)
 	header.Set("Cookie", "a=b")
 	header.Set("Vmctl-Forwarded-By", "b")
-	// Were the slash unescaped on its way, this would be another call.
+	// If the proxy unescaped the slash, this would become a different call.
 	const path = "/v1/vms/x%2Fdisks/stop?timeout=3"
 	if said, _ := s.want(http.StatusOK, "POST "+path, "{}", header); said != path+"{}" {
 		t.Errorf("the agent has got %s", said)
@@ -70,7 +70,8 @@ func TestRemovedTokenEndsAStream(t *testing.T) {
 	}
 }
 
-// echoing is an agent whose lines say which they are, and then what they hear. The guest "off" has none.
+// echoConsole is a fake agent whose consoles send their URL path and then echo their input. The
+// guest "off" has no console.
 func echoing(w http.ResponseWriter, r *http.Request) {
 	if strings.Contains(r.URL.Path, "/off/") {
 		refuse(w, http.StatusConflict, api.Errorf(api.Conflict, "it is stopped"))

@@ -23,24 +23,25 @@ const (
 	setting       = "served"
 )
 
-// Server implements api.Gatekeeper.
+// Server runs the web console and implements api.Gatekeeper.
 type Server struct {
 	*Keys
 	Options records.Settings[api.ConsoleOptions]
-	Socket  string // of the API
-	Dir     string // for its own certificate
-	Host    string // at which others reach this one; empty: its name
+	Socket  string // path of the agent's API socket
+	Dir     string // directory of the self-signed certificate
+	Host    string // address by which clients reach this host; if empty, the hostname
 	Record  func(kind, text string)
-	Audit   Auditor // nil: refusals are not recorded
+	Audit   Auditor // if nil, rejected requests are not recorded
 	Alarm   func(on bool, text string)
 	Log     *slog.Logger
 
 	mu     sync.Mutex
 	served api.ConsoleOptions
-	stop   func() // nil: it does not serve
+	stop   func() // nil while not serving
 }
 
-// Run serves while the console is enabled, until ctx ends. An address that cannot be had may come later.
+// Run serves the console whenever it is enabled, until ctx is done. If the address cannot be bound,
+// Run raises an alarm and keeps retrying.
 func (s *Server) Run(ctx context.Context) {
 	for ; ctx.Err() == nil; task.Pause(ctx, 5*time.Second) {
 		s.mu.Lock()
@@ -76,7 +77,7 @@ func (s *Server) serve(options api.ConsoleOptions) error {
 		server := &http.Server{
 			Handler: s.handler(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 32 << 10,
 			BaseContext: func(net.Listener) context.Context { return ctx }, ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
-			// Read each time: one that is renewed needs no restart.
+			// Reload on every handshake, so that a renewed certificate needs no restart.
 			TLSConfig: &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return s.certificate(options) }},
 		}
 		defer context.AfterFunc(ctx, func() { server.Close() })()
@@ -114,7 +115,7 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 		}
 		if err != nil {
 			if s.end(); on {
-				_ = s.serve(was) // Run tells of it
+				_ = s.serve(was) // Run reports a failure
 			}
 			return link, api.Errorf(api.Conflict, "enable the console: %v", err).WithHint("Give another address with --listen.")
 		}

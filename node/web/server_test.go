@@ -13,7 +13,7 @@ import (
 	"vmctl/node/api"
 )
 
-// shown is the fingerprint of the certificate that a new connection gets.
+// servedFingerprint returns the fingerprint of the certificate presented to a new connection.
 func (s *site) shown() string {
 	s.client.CloseIdleConnections()
 	answer := s.open("HEAD /", "", nil)

@@ -20,13 +20,13 @@ import (
 	"vmctl/store"
 )
 
-// site is an enabled console on loopback, before an agent that a test plays.
+// site is an enabled console on loopback, in front of a fake agent.
 type site struct {
 	*Server
 	t      *testing.T
 	url    string
 	link   api.ConsoleLink
-	client *http.Client // trusts the console's own certificate
+	client *http.Client // trusts the console's self-signed certificate
 }
 
 func must(t *testing.T, err error) {
@@ -46,7 +46,7 @@ func listen(t *testing.T, network, address string) net.Listener {
 
 func newSite(t *testing.T, agent http.HandlerFunc) *site {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "web") // the path of a socket is short
+	dir, err := os.MkdirTemp("", "web") // socket paths must be short
 	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	db, err := store.Open(filepath.Join(dir, "db"), store.Options{})
@@ -84,7 +84,7 @@ func saying(text string) http.HandlerFunc {
 	}
 }
 
-// token gives the header of a new one, named as its role.
+// token creates a token named after its role and returns its Authorization header.
 func (s *site) token(role api.Role) http.Header {
 	s.t.Helper()
 	a, err := s.SetAccount(api.Account{Name: string(role), Role: role})
@@ -92,7 +92,7 @@ func (s *site) token(role api.Role) http.Header {
 	return http.Header{"Authorization": {"Bearer " + a.Secret}}
 }
 
-// open makes a call such as "GET /v1/status".
+// open sends a request such as "GET /v1/status".
 func (s *site) open(call, body string, header http.Header) *http.Response {
 	s.t.Helper()
 	method, path, _ := strings.Cut(call, " ")
@@ -107,7 +107,7 @@ func (s *site) open(call, body string, header http.Header) *http.Response {
 	return answer
 }
 
-// want makes a call that has to end with a status.
+// want sends a request, checks its status, and returns the response's body and header.
 func (s *site) want(status int, call, body string, header http.Header) (string, http.Header) {
 	s.t.Helper()
 	answer := s.open(call, body, header)
@@ -119,14 +119,14 @@ func (s *site) want(status int, call, body string, header http.Header) (string, 
 	return string(said), answer.Header
 }
 
-// byLink is the body of a login with the link.
+// linkLoginBody returns the request body for a login with the link.
 func (s *site) byLink() string {
 	link, err := url.Parse(s.link.URL)
 	must(s.t, err)
 	return `{"secret":"` + strings.TrimPrefix(link.Fragment, "link=") + `"}`
 }
 
-// session logs in with the link, and gives the header of that.
+// session logs in with the link and returns the session's Cookie header.
 func (s *site) session() http.Header {
 	s.t.Helper()
 	_, header := s.want(http.StatusOK, "POST /session", s.byLink(), nil)

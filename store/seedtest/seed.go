@@ -20,7 +20,7 @@ func Seed() uint64 {
 	return seed
 }
 
-// New returns a generator with that seed, which several goroutines may use.
+// New returns a generator seeded with Seed. It is safe for concurrent use.
 func New() *rand.Rand { return rand.New(&locked{source: rand.NewPCG(Seed(), 0)}) }
 
 type locked struct {

@@ -9,17 +9,19 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// ServicePort begins the names of ports that Cable makes.
+// ServicePortPrefix is the name prefix of the bridge ports that AttachNamespace creates for
+// services.
 const ServicePort = "vms-"
 
-// Cable gives a namespace an eth0 with this address, which leads to a new port of a bridge.
+// AttachNamespace connects a network namespace to a bridge with a veth pair. The bridge end is
+// named port; the namespace end is eth0 and has the given MAC address.
 func Cable(port, bridge string, namespace int, mac net.HardwareAddr) error {
 	master, err := findBridge(bridge)
 	if err != nil {
 		return err
 	}
 	if left, err := netlink.LinkByName(port); err == nil {
-		_ = netlink.LinkDel(left) // an earlier agent's, which the kernel is about to remove
+		_ = netlink.LinkDel(left) // left by an earlier agent; the kernel is about to remove it
 	}
 	own := slices.Concat(net.HardwareAddr{0xfe}, mac[1:])
 	err = netlink.LinkAdd(&netlink.Veth{

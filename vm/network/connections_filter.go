@@ -2,18 +2,20 @@ package network
 
 import "golang.org/x/sys/unix"
 
-// headBytes is how much of a frame is read: the headers of a TCP segment.
+// snapLen is the number of bytes captured per frame, enough for the headers of a TCP segment.
 const headBytes = 256
 
-// oneOf is how many segments in the middle of a connection pass for one that is heard
-// when the judge does not sit: enough to find those that began unheard.
+// sampleRate is the N of the 1-in-N sampling of mid-connection segments while no breakDetector
+// runs. Sampling finds connections whose handshake was not captured. It must be a power of two.
 const oneOf = 32
 
-// random is where a filter reads a random number: see filter.txt of the kernel.
+// bpfRandomOffset is the ancillary offset from which a classic BPF program loads a random number.
+// See filter.txt in the kernel documentation.
 const random = 0xfffff000 + 56
 
-// filter lets segments of TCP through, in the kernel: all, or those that begin and end a
-// connection and a few of the others. What lies deeper in a frame than usual passes.
+// tcpFilter returns a classic BPF socket filter that accepts TCP segments: all of them, or only
+// SYN, FIN and RST segments and a sample of the rest. Frames with VLAN tags or IPv6 extension
+// headers are always accepted.
 func filter(all bool) []unix.SockFilter {
 	const accept, drop, sample, beginsOrEnds = "accept", "drop", "sample", flagSYN | flagFIN | flagRST
 	segment4, segment6 := "IPv4 segment", "IPv6 segment"
@@ -39,8 +41,8 @@ func filter(all bool) []unix.SockFilter {
 	})
 }
 
-// step is one instruction of a filter: a plain one, or a comparison that goes on at a
-// label, or at the next step if there is none.
+// bpfStep is one filter instruction: either a plain instruction (code, k) or a comparison (is,
+// has). A comparison jumps to the label yes or no; an empty label means the next step.
 type step struct {
 	label   string
 	code    uint16

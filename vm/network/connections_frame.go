@@ -5,14 +5,14 @@ import (
 	"net/netip"
 )
 
-// frame is one that is to be sent on the card's network.
+// frame is an Ethernet frame to inject, either into the guest or into the NIC's network.
 type frame struct {
 	toGuest bool
 	data    []byte
 }
 
-// packet begins a frame from one end of a connection to the other, with room for a
-// payload that is to be written.
+// buildPacket builds the Ethernet and IP headers of a frame from one end of a connection to the
+// other. payload is the last size bytes of data, for the caller to fill in.
 func packet(f flow, l link, toGuest bool, protocol uint8, size int) (data, payload []byte, from, to netip.Addr) {
 	source, target := l.guestMAC, l.clientMAC
 	from, to = f.guest.Addr(), f.client.Addr()
@@ -43,7 +43,7 @@ func ipHeader(from, to netip.Addr, protocol uint8, size int) []byte {
 		head := make([]byte, headerIPv4)
 		head[0] = 0x45
 		binary.BigEndian.PutUint16(head[2:], uint16(headerIPv4+size))
-		head[6] = 0x40 // never in fragments, so it needs no number
+		head[6] = 0x40 // don't fragment, so no IP ID is needed
 		head[8], head[9] = hops, protocol
 		copy(head[12:], from.AsSlice())
 		copy(head[16:], to.AsSlice())
@@ -59,7 +59,7 @@ func ipHeader(from, to netip.Addr, protocol uint8, size int) []byte {
 	return head
 }
 
-// tell makes a segment without data from one end of a connection to the other.
+// buildSegment builds a TCP segment without payload from one end of a connection to the other.
 func tell(f flow, l link, toGuest bool, flags uint8, seq, ack uint32) frame {
 	data, head, from, to := packet(f, l, toGuest, tcp, headerTCP)
 	source, target := f.guest.Port(), f.client.Port()
@@ -73,16 +73,16 @@ func tell(f flow, l link, toGuest bool, flags uint8, seq, ack uint32) frame {
 		binary.BigEndian.PutUint32(head[8:], ack)
 	}
 	head[12], head[13] = headerTCP/4<<4, flags
-	binary.BigEndian.PutUint16(head[14:], 1024) // the window; 0 would have the other end wait
+	binary.BigEndian.PutUint16(head[14:], 1024) // window; 0 would stall the other end
 	binary.BigEndian.PutUint16(head[16:], checksum(pseudo(from, to, tcp, len(head)), head))
 	return frame{toGuest, data}
 }
 
-// unreachable tells the client, as a router would, that the guest could not be reached
-// with its segment of that number. A client whose first unacknowledged segment that is
-// need not wait any longer before it sends it again (RFC 6069).
+// buildUnreachable builds the ICMP destination-unreachable message that a router would send to the
+// client for segment seq. If seq is the client's oldest unacknowledged segment, the client reverts
+// its retransmission backoff (RFC 6069).
 func unreachable(f flow, l link, seq uint32) frame {
-	const first = 8 // bytes of the segment: its ports and its number
+	const first = 8 // quoted TCP bytes: ports and sequence number
 	protocol, kind, code := uint8(1), uint8(3), uint8(1)
 	if f.client.Addr().Is6() {
 		protocol, kind, code = 58, 1, 0
@@ -102,7 +102,7 @@ func unreachable(f flow, l link, seq uint32) frame {
 	return frame{false, data}
 }
 
-// pseudo sums what a checksum covers of the IP header.
+// pseudoHeaderSum returns the partial checksum of the IP pseudo-header.
 func pseudo(from, to netip.Addr, protocol uint8, size int) uint32 {
 	return sum(sum(uint32(protocol)+uint32(size), from.AsSlice()), to.AsSlice())
 }
@@ -117,7 +117,7 @@ func sum(sum uint32, data []byte) uint32 {
 	return sum
 }
 
-// checksum is the internet's, begun with a sum.
+// checksum returns the Internet checksum (RFC 1071) of data, starting from the partial sum initial.
 func checksum(begun uint32, data []byte) uint16 {
 	total := sum(begun, data)
 	for total > 0xffff {

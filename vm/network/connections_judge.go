@@ -2,29 +2,29 @@ package network
 
 import "time"
 
-// Times of the judge.
+// Timing of the breakDetector.
 const (
-	// again is how long an end has for its answer. Linux gives such answers twice a
-	// second at most, on each connection.
+	// minProbeInterval is the initial wait for the answer to a probe. Linux answers such probes at
+	// most twice a second per connection.
 	again = 600 * time.Millisecond
-	// lastAgain is the longest that this becomes.
+	// maxProbeInterval caps the exponential backoff of probes.
 	lastAgain = 10 * time.Second
-	// patience is how long a client may go without sending what the guest waits for.
+	// gapTimeout is how long a client may take to retransmit the data that the guest expects.
 	patience = 1200 * time.Millisecond
-	// nudge is how often it is told meanwhile that it need not wait.
+	// nudgeInterval is how often the client is prompted by ICMP to retransmit during that time.
 	nudge = 100 * time.Millisecond
 )
 
-// mostJudged bounds the connections that the judge knows, those included that are heard
-// for the first time.
+// maxCheckedConns limits the connections that a breakDetector tracks, including those first seen
+// after the resume.
 const mostJudged = 2 * mostOpen
 
-// beyond is how much one number is higher than another if it is not: no more than a
-// window, a gigabyte at most, is ever under way. What a fast guest has forgotten may be
-// more.
+// maxSeqLead is the sequence number difference from which a number counts as behind rather than
+// ahead. The split is asymmetric: at most one window (1 GiB) is ever in flight, but a fast guest
+// may have lost more than that.
 const beyond = 1<<32 - 1<<30
 
-// higher is how much a number is above another; 0: it is not.
+// seqLead returns how far sequence number a is ahead of b, or 0 if a is not ahead.
 func higher(a, b uint32) uint32 {
 	if a-b < beyond {
 		return a - b
@@ -32,37 +32,36 @@ func higher(a, b uint32) uint32 {
 	return 0
 }
 
-// judge finds the connections that a resume has broken. It has both ends say where they
-// are:
+// breakDetector finds the connections that a resume has broken. It probes both ends for their
+// sequence numbers:
+//   - The guest gets a SYN. On an established connection it replies with a challenge ACK and does
+//     nothing else (RFC 5961).
+//   - The client gets a segment just below the guest's sequence number, like a keepalive.
 //
-//   - the guest by a SYN: the end of an open connection answers that with its numbers,
-//     and does nothing else (RFC 5961);
-//   - the client by a segment from before those numbers, as a keepalive is.
-//
-// A client that acknowledges what the guest has not sent has seen what the guest has
-// forgotten. One that goes on behind what the guest waits for, and does not send that,
-// was told that the guest has it: unless what the guest said was held.
+// A client that acknowledges data the guest has not sent has received output that the guest lost in
+// the rollback. A client that sends beyond the byte the guest expects, and never fills the gap, has
+// received an ACK that the guest lost. The second case cannot occur with output buffering.
 type judge struct {
 	suspects map[flow]*suspect
-	held     bool // see Resumed
-	ended    int  // connections that were reset
+	held     bool // see ResumeInfo.OutputBuffered
+	ended    int  // number of connections reset
 }
 
-// suspect is a connection as the judge knows it.
+// checkedConn is the breakDetector's state for one connection.
 type suspect struct {
 	flow
 	link
 	verdict connectionsVerdict
-	asked   time.Time     // when an end was asked last; zero: never
-	wait    time.Duration // for its answer
+	asked   time.Time     // time of the last probe; zero if none was sent
+	wait    time.Duration // how long to wait for its answer
 
-	answers int    // of the guest; 0: the next two are not known
-	sent    uint32 // the guest has sent all before this number
-	awaits  uint32 // and waits for this one
+	answers int    // probe answers from the guest; if 0, the next two are unknown
+	sent    uint32 // the guest's SND.NXT
+	awaits  uint32 // the guest's RCV.NXT
 
-	spoke  bool      // the client has
-	claim  uint32    // it has all before this number
-	gap    time.Time // since when it goes on behind what the guest waits for; zero: it does not
+	spoke  bool      // a segment from the client was seen
+	claim  uint32    // highest ACK number from the client
+	gap    time.Time // when the client was first seen beyond guestRcvNext; zero if no gap
 	nudged time.Time
 }
 
@@ -74,7 +73,7 @@ const (
 	broken
 )
 
-// newJudge begins with the connections that were open at the checkpoint.
+// newBreakDetector returns a detector for the connections that were open at the checkpoint.
 func newJudge(all []known) *judge {
 	j := &judge{suspects: map[flow]*suspect{}}
 	for _, k := range all {
@@ -83,7 +82,8 @@ func newJudge(all []known) *judge {
 	return j
 }
 
-// tick asks those that have not answered, and ends connections whose time is over.
+// tick returns the frames that are due: probes for undecided connections, retransmission prompts
+// for those with a gap, and resets for those whose gap has lasted gapTimeout.
 func (j *judge) tick(now time.Time) (send []frame) {
 	for _, s := range j.suspects {
 		switch {
@@ -100,8 +100,8 @@ func (j *judge) tick(now time.Time) (send []frame) {
 	return send
 }
 
-// ask has an end say where it is: the guest first, for the client is asked by what it
-// says.
+// probe returns a segment that makes one end report its sequence numbers. The guest is probed
+// first, because the client's probe is built from the guest's answer.
 func (s *suspect) ask(now time.Time) frame {
 	s.wait = min(max(again, 2*s.wait), lastAgain)
 	s.asked = now
@@ -111,7 +111,7 @@ func (s *suspect) ask(now time.Time) frame {
 	return tell(s.flow, s.link, false, flagACK, s.sent-1, s.awaits)
 }
 
-// ahead is how much the client has seen that the guest has not sent.
+// clientLead returns how many bytes the client has acknowledged beyond what the guest has sent.
 func (s *suspect) ahead() uint32 {
 	if !s.spoke || s.answers == 0 {
 		return 0
@@ -119,25 +119,26 @@ func (s *suspect) ahead() uint32 {
 	return higher(s.claim, s.sent)
 }
 
-// unsure: a keepalive of the guest's has a number that is lower by one, and may have
-// been taken for its answer.
+// isAmbiguous reports whether the guest must be probed again. A keepalive from the guest carries a
+// sequence number that is one too low, and may have been mistaken for the answer.
 func (s *suspect) unsure() bool { return s.ahead() == 1 && s.answers == 1 }
 
-// missed says that segments were not heard. What the guest has sent and received since
-// it answered is not known then.
+// onCaptureLoss discards the guest's answers after the socket has dropped segments, because what
+// the guest has sent and received since then is unknown.
 func (j *judge) missed() {
 	for _, s := range j.suspects {
 		s.answers, s.gap = 0, time.Time{}
 	}
 }
 
-// doubts says whether a segment may decide something.
+// isUndecided reports whether the segment's connection has no verdict yet.
 func (j *judge) doubts(seg segment) bool {
 	s := j.suspects[seg.flow]
 	return s == nil || s.verdict == unknown
 }
 
-// heard learns from a segment of a known or a new connection, and judges it.
+// observe updates the state of the segment's connection, which may be new, and returns the frames
+// to send in response.
 func (j *judge) heard(now time.Time, seg segment) []frame {
 	s := j.suspects[seg.flow]
 	if s == nil {
@@ -150,16 +151,17 @@ func (j *judge) heard(now time.Time, seg segment) []frame {
 	s.link = seg.link
 	switch {
 	case seg.has(flagSYN) && (!seg.has(flagACK) || s.asked.IsZero()):
-		*s = suspect{flow: s.flow, link: s.link, verdict: connectionsWhole} // it begins after the resume
+		*s = suspect{flow: s.flow, link: s.link, verdict: connectionsWhole} // opened after the resume
 	case s.verdict == connectionsWhole:
 	case s.verdict == broken:
 		return s.repeat(seg)
 	case seg.has(flagSYN|flagRST) && seg.fromGuest && s.answers == 0:
-		// The guest does not know the connection, and resets it when the client speaks.
+		// The guest does not know the connection. Probe the client, so that the guest resets it on
+		// the reply.
 		s.verdict = connectionsWhole
 		return []frame{tell(s.flow, s.link, false, flagACK, seg.seq, seg.ack)}
 	case seg.has(flagRST):
-		s.verdict = connectionsWhole // nothing is left of it to judge
+		s.verdict = connectionsWhole // already closed
 	case seg.fromGuest:
 		return j.guestSaid(now, s, seg)
 	case seg.has(flagACK):
@@ -168,7 +170,8 @@ func (j *judge) heard(now time.Time, seg segment) []frame {
 	return nil
 }
 
-// room makes room for another connection.
+// makeRoom reports whether another connection can be tracked. At the limit it evicts an intact
+// connection.
 func (j *judge) room() bool {
 	if len(j.suspects) < mostJudged {
 		return true
@@ -187,7 +190,7 @@ func (j *judge) guestSaid(now time.Time, s *suspect, seg segment) []frame {
 		if s.asked.IsZero() {
 			return []frame{s.ask(now)}
 		}
-		if !seg.bare() { // it may be sent again, from long before
+		if !seg.bare() { // may be a retransmission of old data
 			return nil
 		}
 		s.answers++
@@ -227,8 +230,9 @@ func (j *judge) clientSaid(now time.Time, s *suspect, seg segment) []frame {
 	return nil
 }
 
-// end resets both ends. The last frame has the guest reset the client, too: its way
-// there may be one that this host does not know.
+// reset marks the connection as broken and returns resets for both ends. The last frame provokes a
+// reset from the guest to the client as well, because the guest may use a route that this host does
+// not know.
 func (j *judge) end(s *suspect) []frame {
 	s.verdict = broken
 	j.ended++
@@ -239,7 +243,8 @@ func (j *judge) end(s *suspect) []frame {
 	}
 }
 
-// repeat resets an end that speaks on: the first reset may have been lost.
+// resetAgain answers a segment on a broken connection with another reset, since the first may have
+// been lost.
 func (s *suspect) repeat(seg segment) []frame {
 	if seg.has(flagRST) || !seg.has(flagACK) {
 		return nil

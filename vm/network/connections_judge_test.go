@@ -13,7 +13,7 @@ var one = known{
 	link: link{mac{2, 1}, mac{2, 2}},
 }
 
-// told is a segment of one connection.
+// testSegment returns a segment of testConn4.
 func told(fromGuest bool, flags uint8, seq, ack, length uint32) segment {
 	return segment{flow: one.flow, link: one.link, fromGuest: fromGuest, flags: flags, seq: seq, ack: ack, length: length}
 }
@@ -22,12 +22,12 @@ func guest(seq, ack, length uint32) segment  { return told(true, flagACK, seq, a
 func client(seq, ack, length uint32) segment { return told(false, flagACK, seq, ack, length) }
 
 func TestJudge(t *testing.T) {
-	const g, c = 1 << 30, 5000 // where guest and client are
+	const g, c = 1 << 30, 5000 // sequence numbers of guest and client
 	for name, test := range map[string]struct {
 		unlisted bool
 		held     bool
 		course   []segment
-		late     time.Duration // before the last segment
+		late     time.Duration // extra delay before the last segment
 		want     connectionsVerdict
 	}{
 		"nobody spoke since": {course: []segment{guest(g, c, 0), client(c, g, 0)}, want: connectionsWhole},
@@ -76,8 +76,8 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// Both ends of a broken connection get resets that they must accept, until they are
-// silent.
+// Both ends of a broken connection get resets with acceptable sequence numbers for as long as they
+// keep sending.
 func TestEnds(t *testing.T) {
 	j := newJudge([]known{one})
 	now := time.Unix(0, 0)
@@ -106,8 +106,8 @@ func TestEnds(t *testing.T) {
 	}
 }
 
-// Whatever of a connection that goes on is lost, comes twice or in another order, it is
-// not ended, unless all is lost for as long as the judge has patience. The guest and the client are played by their rules.
+// An intact connection is never reset, whichever segments are lost, duplicated or reordered, unless
+// everything is lost for gapTimeout. Guest and client are simulated TCP endpoints.
 func TestWholeConnectionsGoOn(t *testing.T) {
 	for seed := range uint64(2000) {
 		r := rand.New(rand.NewPCG(seed, 1))
@@ -117,19 +117,19 @@ func TestWholeConnectionsGoOn(t *testing.T) {
 	}
 }
 
-// end is one end of a connection that keeps to the rules.
+// simEndpoint is one end of a simulated TCP connection.
 type end struct {
-	first, next, awaits uint32 // not yet acknowledged, to be sent, to be received
+	first, next, awaits uint32 // SND.UNA, SND.NXT, RCV.NXT
 	at                  time.Time
 }
 
-// play is a connection between two ends, with the judge at the guest's card: what the
-// guest sends is lost behind it, and what the client sends before it.
+// simConn simulates a connection with the detector at the guest's NIC. The guest's segments are
+// lost after the detector sees them, and the client's before.
 type play struct {
 	r     *rand.Rand
 	now   time.Time
 	judge *judge
-	ends  map[bool]*end // by whether it is the guest's
+	ends  map[bool]*end // true is the guest
 	way   []travelling
 	loss  float64
 	reset bool
@@ -150,7 +150,7 @@ func playWhole(r *rand.Rand) bool {
 		p.act(p.judge.tick(p.now))
 		for _, fromGuest := range []bool{true, false} {
 			e := p.ends[fromGuest]
-			if r.IntN(20) == 0 { // something new
+			if r.IntN(20) == 0 { // send new data
 				p.send(fromGuest, e.next, 100)
 				e.next += 100
 			}
@@ -193,17 +193,17 @@ func (p *play) arrive(s segment) {
 	if s.length > 0 && !after(s.seq, e.awaits) && after(s.end(), e.awaits) {
 		e.awaits = s.end()
 		p.send(!s.fromGuest, e.next, 0)
-	} else if after(e.awaits, s.seq) { // old: who sent it is told where this end is
+	} else if after(e.awaits, s.seq) { // old segment: reply with an ACK
 		p.send(!s.fromGuest, e.next, 0)
 	}
 }
 
-// act has what the judge sends arrive.
+// deliver passes the detector's frames to the endpoints.
 func (p *play) act(frames []frame) {
 	for _, f := range frames {
 		s, ok := connectionsParse(f.data, len(f.data), !f.toGuest)
 		switch {
-		case !ok: // no TCP: the client is told that it need not wait
+		case !ok: // the ICMP retransmission prompt
 		case s.has(flagRST):
 			p.reset = true
 		case s.has(flagSYN):

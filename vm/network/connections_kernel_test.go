@@ -21,16 +21,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The kernel plays both ends: a guest that is resumed is a network namespace whose
-// sockets are set back to what they were, which the kernel can do (TCP_REPAIR).
+// These tests use the kernel's TCP stack at both ends. A resumed guest is a network namespace whose
+// sockets are rolled back with TCP_REPAIR.
 
-// place is a network namespace with an end of a connection in it.
+// testNetns is a network namespace for one end of a connection.
 type place struct {
 	t  *testing.T
 	ns netns.NsHandle
 }
 
-// within runs f on a thread that is in the namespace, and ends with it.
+// within runs f in the namespace, on a thread that exits afterwards.
 func (p place) within(f func() error) {
 	p.t.Helper()
 	done := make(chan error, 1)
@@ -66,7 +66,7 @@ func newPlace(t *testing.T) place {
 	return p
 }
 
-// world is a host with a bridge, and a guest and a client on that.
+// testNet is a host with a bridge to which a guest and a client are attached.
 type world struct{ host, guest, client place }
 
 const guestTap, clientPort = "tap0", "port0"
@@ -111,7 +111,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// connected is an open connection, with the end in the guest as the kernel has it.
+// kernelConn is an established connection whose guest end can be checkpointed and restored.
 type connected struct {
 	t      *testing.T
 	world  *world
@@ -120,9 +120,9 @@ type connected struct {
 	saved  saved
 }
 
-// saved is the guest's end at a checkpoint.
+// savedSocket is the state of the guest's socket at a checkpoint.
 type saved struct {
-	sent, received int // queue numbers
+	sent, received int // TCP_QUEUE_SEQ of each queue
 	stamp          int
 	window         [20]byte
 	info           unix.TCPInfo
@@ -163,7 +163,7 @@ func (c *connected) must(err error) {
 	}
 }
 
-// Words of TCP_REPAIR and of its queues.
+// Values of TCP_REPAIR and TCP_REPAIR_QUEUE.
 const (
 	repairOn, repairQuietly = 1, -1
 	queueReceived           = 1
@@ -182,7 +182,7 @@ func (c *connected) set(fd, name, value int) {
 	c.must(unix.SetsockoptInt(fd, unix.IPPROTO_TCP, name, value))
 }
 
-// checkpoint keeps the guest's end as it is.
+// checkpoint saves the state of the guest's socket.
 func (c *connected) checkpoint() {
 	c.t.Helper()
 	fd := int(c.guest.Fd())
@@ -207,14 +207,14 @@ func (c *connected) checkpoint() {
 	c.set(fd, unix.TCP_REPAIR, repairQuietly)
 }
 
-// lose ends the guest's end, and the client does not hear of it.
+// lose closes the guest's socket without notifying the client.
 func (c *connected) lose() {
 	c.t.Helper()
 	c.set(int(c.guest.Fd()), unix.TCP_REPAIR, repairOn)
 	c.must(c.guest.Close())
 }
 
-// resume makes the guest's end what it was at the checkpoint.
+// resume restores the guest's socket from the checkpoint.
 func (c *connected) resume() {
 	c.t.Helper()
 	family := unix.AF_INET
@@ -235,7 +235,7 @@ func (c *connected) resume() {
 		c.set(fd, unix.TCP_REPAIR_QUEUE, queueReceived)
 		c.set(fd, unix.TCP_QUEUE_SEQ, c.saved.received)
 		c.must(unix.Connect(fd, c.saved.remote))
-		// Options as pairs of a code and a value: segment size, window scale, SACK, timestamps.
+		// Options are pairs of code and value: MSS, window scale, SACK, timestamps.
 		var options []byte
 		for _, o := range [][2]uint32{{2, c.saved.info.Snd_mss}, {3, 7 | 7<<16}, {4, 0}, {8, 0}} {
 			options = binary.NativeEndian.AppendUint32(options, o[0])
@@ -249,7 +249,7 @@ func (c *connected) resume() {
 	})
 }
 
-// say has bytes go from one end to the other, and be read there.
+// transfer writes text at one end and reads it at the other.
 func (c *connected) say(from io.Writer, to io.Reader, text string) {
 	c.t.Helper()
 	_, err := io.WriteString(from, text)
@@ -265,7 +265,7 @@ func (c *connected) hears(to io.Reader, text string) {
 	}
 }
 
-// cable joins the guest's card to the bridge, or takes it off.
+// setAttached attaches the guest's NIC to the bridge or detaches it.
 func (w *world) cable(up bool) {
 	w.host.within(func() error {
 		tap, err := netlink.LinkByName(guestTap)
@@ -280,7 +280,7 @@ func (w *world) cable(up bool) {
 	})
 }
 
-// run runs a watch on the host until the test ends, and returns once it listens.
+// run runs a tracker on the host until the test ends. It returns once the tracker is capturing.
 func (w *world) run(t *testing.T, resumed *Resumed) *Watch {
 	t.Helper()
 	watch := New(Config{Taps: []string{"", guestTap}, Resumed: resumed, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
@@ -300,7 +300,8 @@ func (w *world) run(t *testing.T, resumed *Resumed) *Watch {
 	return watch
 }
 
-// knows waits until a watch has heard of so many connections, and gives its list.
+// waitForConns waits until the tracker has exactly that number of connections, and returns its
+// list.
 func (w *Watch) knows(t *testing.T, number int) []byte {
 	t.Helper()
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(time.Millisecond) {
@@ -319,7 +320,8 @@ func isReset(err error) bool {
 	return errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
 
-// A guest is resumed from a moment before the last that its clients know of.
+// After a rollback to a checkpoint, connections that advanced past it are reset and the others keep
+// working.
 func TestResume(t *testing.T) {
 	for network, name := range []string{"IPv4", "IPv6"} {
 		t.Run(name, func(t *testing.T) {
@@ -336,7 +338,7 @@ func TestResume(t *testing.T) {
 				c.say(c.guest, c.client, "answer")
 				c.checkpoint()
 			}
-			// What the guest forgets, the last two as a whole.
+			// The guest loses everything from here on, including these two connections.
 			unknown, refused := w.connect(t, network), w.connect(t, network)
 			for _, c := range []*connected{unknown, refused} {
 				c.say(c.client, c.guest, "request")
@@ -346,12 +348,12 @@ func TestResume(t *testing.T) {
 			busy.say(busy.guest, busy.client, "more")
 			asked.say(asked.client, asked.guest, "select")
 			closed.must(closed.client.Close())
-			time.Sleep(100 * time.Millisecond) // acknowledgements that wait
+			time.Sleep(100 * time.Millisecond) // wait for delayed ACKs
 			w.cable(false)
 			for _, c := range append([]*connected{unknown, refused}, all...) {
 				c.lose()
 			}
-			w.guest.within(func() error { // as the server does that forgot this client
+			w.guest.within(func() error { // the server still listens but has forgotten this client
 				again, err := net.Listen("tcp", unknown.client.RemoteAddr().String())
 				t.Cleanup(func() { again.Close() })
 				return err
@@ -360,20 +362,20 @@ func TestResume(t *testing.T) {
 			late.must(err)
 			_, err = busy.client.Write([]byte("next"))
 			busy.must(err)
-			time.Sleep(1700 * time.Millisecond) // the clients will not send again by themselves before the judge loses patience
+			time.Sleep(1700 * time.Millisecond) // back the clients' retransmissions off beyond gapTimeout
 			for _, c := range all {
 				c.resume()
 			}
 			w.cable(true)
 			var ended atomic.Int64
-			t.Cleanup(func() { // when the watch has ended
+			t.Cleanup(func() { // runs after the tracker has stopped
 				if n := ended.Load(); n < 3 {
 					t.Errorf("it is told that %d connections were ended", n)
 				}
 			})
 			resumed := time.Now()
 			w.run(t, &Resumed{Open: list, Running: func(context.Context) error { return nil }, Ended: func(n int) { ended.Add(int64(n)) }})
-			late.hears(late.guest, "late") // or it would be taken for broken
+			late.hears(late.guest, "late") // retransmitted in time, so not taken for broken
 			for _, c := range []*connected{answered, busy, asked} {
 				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))
 				if _, err := c.client.Read(make([]byte, 1)); !isReset(err) {
@@ -390,7 +392,7 @@ func TestResume(t *testing.T) {
 					t.Errorf("a client that the guest has forgotten reads %v", err)
 				}
 			}
-			if took := time.Since(resumed); took > 3*time.Second { // of a busy machine
+			if took := time.Since(resumed); took > 3*time.Second { // allows for a busy machine
 				t.Errorf("it took %v", took)
 			}
 			if _, err := closed.guest.Read(make([]byte, 1)); err != nil && !isReset(err) {
@@ -404,11 +406,11 @@ func TestResume(t *testing.T) {
 	}
 }
 
-// What the kernel lets through is read as it was sent, whichever way it passes the tap,
-// with the tags that the kernel takes out.
+// Captured segments are parsed as they were sent, in both directions, including the VLAN tags that
+// the kernel strips.
 func TestSocket(t *testing.T) {
 	w := newWorld(t)
-	w.connect(t, 0) // the bridge takes a moment before it forwards
+	w.connect(t, 0) // wait until the bridge forwards
 	on := func(p place, name string, all bool) (s *socket) {
 		p.within(func() (err error) { s, err = listen(name, all); return err })
 		t.Cleanup(func() { s.close() })
@@ -416,7 +418,7 @@ func TestSocket(t *testing.T) {
 	}
 	guest, client := on(w.guest, "eth0", true), on(w.client, "eth0", true)
 	everything, selection := on(w.host, guestTap, true), on(w.host, guestTap, false)
-	const bare = 400 // the kernel drops what waits for a busy processor from 1000 on
+	const bare = 400 // below the kernel's per-CPU backlog of 1000
 	send := func(from *socket, k known, toGuest bool) {
 		for i := range uint32(bare + 1) {
 			flags := uint8(flagACK)
@@ -424,7 +426,7 @@ func TestSocket(t *testing.T) {
 				flags |= flagFIN
 			}
 			f := tell(k.flow, k.link, toGuest, flags, i, 0)
-			f.toGuest = true // out of that card
+			f.toGuest = true // send out of this interface
 			if err := from.send(f); err != nil {
 				t.Fatal(err)
 			}

@@ -5,31 +5,31 @@ import (
 	"net/netip"
 )
 
-// flow names a connection on one card.
+// flow identifies a TCP connection on one NIC.
 type flow struct {
-	tags          [2]tag // the outer one first; zero: none
+	tags          [2]tag // outer tag first; zero if absent
 	guest, client netip.AddrPort
 }
 
-// tag is a VLAN tag without its priority, which may differ between the directions.
+// vlanTag is a VLAN tag without its priority bits, which may differ between the two directions.
 type tag struct{ protocol, id uint16 }
 
 type mac [6]byte
 
-// link is how the two ends reach each other on the card's network.
+// macPair holds the MAC addresses by which the two ends reach each other on the NIC's network.
 type link struct{ guestMAC, clientMAC mac }
 
-// segment is what counts of a TCP segment.
+// segment holds the fields of a TCP segment that connection tracking needs.
 type segment struct {
 	flow
 	link
 	fromGuest bool
 	flags     uint8
 	seq, ack  uint32
-	length    uint32 // of its data
+	length    uint32 // payload bytes
 }
 
-// Flags of TCP.
+// TCP header flags.
 const (
 	flagFIN = 1 << iota
 	flagSYN
@@ -40,7 +40,7 @@ const (
 
 func (s segment) has(flags uint8) bool { return s.flags&flags != 0 }
 
-// end is the sequence number that follows the segment.
+// end returns the sequence number that follows the segment.
 func (s segment) end() uint32 {
 	end := s.seq + s.length
 	if s.has(flagSYN) {
@@ -52,18 +52,18 @@ func (s segment) end() uint32 {
 	return end
 }
 
-// bare says that the segment carries nothing but an acknowledgement: then its sequence
-// number is that of the next byte that its sender has never sent.
+// isPureACK reports whether the segment carries only an acknowledgement. The sequence number of
+// such a segment is its sender's SND.NXT.
 func (s segment) bare() bool { return s.length == 0 && s.flags&(flagSYN|flagFIN|flagRST) == 0 }
 
-// after compares sequence numbers, which begin anew after the highest.
+// seqAfter reports whether sequence number a comes after b, allowing for wraparound.
 func after(a, b uint32) bool { return int32(a-b) > 0 }
 
 const (
 	typeIPv4   = 0x0800
 	typeIPv6   = 0x86dd
 	typeVLAN   = 0x8100
-	typeVLANs  = 0x88a8 // of a provider
+	typeVLANs  = 0x88a8 // 802.1ad service tag
 	ethernet   = 14
 	headerIPv4 = 20
 	headerIPv6 = 40
@@ -71,8 +71,8 @@ const (
 	tcp        = 6
 )
 
-// connectionsParse reads the head of an Ethernet frame that was size bytes long. Whatever is no
-// whole TCP segment is not ok.
+// parseSegment parses the captured start of an Ethernet frame whose full length was size. ok is
+// false unless the frame holds an unfragmented TCP segment.
 func connectionsParse(frame []byte, size int, fromGuest bool) (s segment, ok bool) {
 	if len(frame) < ethernet {
 		return s, false
@@ -115,29 +115,30 @@ func connectionsParse(frame []byte, size int, fromGuest bool) (s segment, ok boo
 	return s, true
 }
 
-// parseIPv4 gives the head of the TCP segment in a packet, and how long the segment is.
+// parseIPv4 returns the addresses of a packet, the captured start of its TCP segment, and the
+// segment's full length.
 func parseIPv4(packet []byte, size int) (from, to netip.Addr, head []byte, length int, ok bool) {
 	if len(packet) < headerIPv4 || packet[0]>>4 != 4 || packet[9] != tcp {
 		return from, to, nil, 0, false
 	}
 	offset, total := int(packet[0]&15)*4, int(binary.BigEndian.Uint16(packet[2:]))
-	if total == 0 { // longer than the field can say
+	if total == 0 { // too long for the length field (GSO)
 		total = size
 	}
-	const moreOrLater = 0x3fff // fragments: TCP makes none
+	const moreOrLater = 0x3fff // fragment bits; TCP does not fragment
 	if offset < headerIPv4 || offset > len(packet) || total < offset || binary.BigEndian.Uint16(packet[6:])&moreOrLater != 0 {
 		return from, to, nil, 0, false
 	}
 	return netip.AddrFrom4([4]byte(packet[12:16])), netip.AddrFrom4([4]byte(packet[16:20])), packet[offset:], total - offset, true
 }
 
-// parseIPv6 is parseIPv4 for IPv6, and steps over the headers between.
+// parseIPv6 is like parseIPv4, and skips extension headers.
 func parseIPv6(packet []byte, size int) (from, to netip.Addr, head []byte, length int, ok bool) {
 	if len(packet) < headerIPv6 || packet[0]>>4 != 6 {
 		return from, to, nil, 0, false
 	}
 	next, length := packet[6], int(binary.BigEndian.Uint16(packet[4:]))
-	if length == 0 { // longer than the field can say
+	if length == 0 { // too long for the length field (GSO)
 		length = size - headerIPv6
 	}
 	from, to = netip.AddrFrom16([16]byte(packet[8:24])), netip.AddrFrom16([16]byte(packet[24:40]))
@@ -147,10 +148,10 @@ func parseIPv6(packet []byte, size int) (from, to netip.Addr, head []byte, lengt
 		}
 		skip := 8 * (int(head[1]) + 1)
 		switch next {
-		case 0, 43, 60, 135, 139, 140: // options, routing, mobility, host identity
-		case 51: // authentication counts in other units
+		case 0, 43, 60, 135, 139, 140: // options, routing, mobility, HIP, shim6
+		case 51: // AH counts its length in 4-byte units
 			skip = 4 * (int(head[1]) + 2)
-		default: // also fragments, which TCP makes none of
+		default: // includes fragments; TCP does not fragment
 			return from, to, nil, 0, false
 		}
 		if skip > len(head) {

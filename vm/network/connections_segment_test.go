@@ -14,7 +14,7 @@ var six = known{
 	link: link{mac{2, 1}, mac{2, 2}},
 }
 
-// What is made is read again, whichever way it goes.
+// A built segment parses back to the same fields in both directions.
 func TestFrames(t *testing.T) {
 	for _, k := range []known{one, six} {
 		for _, toGuest := range []bool{true, false} {
@@ -30,7 +30,7 @@ func TestFrames(t *testing.T) {
 	}
 }
 
-// frame6 puts headers between IPv6 and a segment with ten bytes of data.
+// frame6 builds an IPv6 frame with extension headers and a TCP segment of ten payload bytes.
 func frame6(first byte, headers ...byte) []byte {
 	f := tell(flow{guest: six.guest, client: six.client}, six.link, true, flagACK, 5, 6).data
 	at := ethernet + headerIPv6
@@ -45,11 +45,11 @@ func TestParse(t *testing.T) {
 	more := append([]byte{tcp, 1}, make([]byte, 14)...)
 	v4 := tell(one.flow, one.link, true, flagACK, 5, 6).data
 	change := func(at int, to byte) []byte { f := append([]byte{}, v4...); f[at] = to; return f }
-	huge := change(ethernet+3, 0) // longer than its field can say
+	huge := change(ethernet+3, 0) // total length 0, as with GSO
 	for name, test := range map[string]struct {
 		frame  []byte
 		size   int
-		length int // of the data; less than 0: it is no segment
+		length int // payload length; negative if parsing must fail
 	}{
 		"IPv4":                      {v4, 0, 0},
 		"padded":                    {append(v4[:len(v4):len(v4)], 0, 0, 0, 0, 0, 0), 0, 0},
@@ -91,20 +91,20 @@ func TestTable(t *testing.T) {
 	hear := func(k known, fromGuest bool, flags uint8) {
 		table.heard(segment{flow: k.flow, link: k.link, fromGuest: fromGuest, flags: flags})
 	}
-	hear(six, false, flagSYN) // nobody has answered
+	hear(six, false, flagSYN) // unanswered
 	hear(one, true, flagSYN|flagACK)
 	hear(six, true, flagACK)
 	if got := table.list(); !reflect.DeepEqual(got, []known{six, one}) {
 		t.Fatalf("open are %+v", got)
 	}
 	hear(one, true, flagFIN|flagACK)
-	hear(one, true, flagFIN|flagACK) // sent again
+	hear(one, true, flagFIN|flagACK) // retransmitted
 	hear(six, false, flagRST)
 	if got := table.list(); !reflect.DeepEqual(got, []known{one}) {
 		t.Errorf("half open is %+v", got)
 	}
 	hear(one, false, flagFIN|flagACK)
-	hear(one, true, flagFIN|flagACK) // and its last acknowledgement was lost
+	hear(one, true, flagFIN|flagACK) // the last ACK was lost
 	if got := table.list(); len(got) > 0 {
 		t.Errorf("closed is %+v", got)
 	}

@@ -14,31 +14,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// socket hears what passes a tap, both ways, and sends to both sides of it.
+// packetSocket captures a tap's traffic in both directions and injects frames on either side of the
+// tap.
 type socket struct {
-	vlan        int // that the tap gives to what the guest sends; 0: none
+	vlan        int // tag that the tap adds to the guest's frames; 0 if none
 	file        *os.File
 	raw         syscall.RawConn
 	fd          int
-	tap, bridge int       // their indexes; bridge 0: the tap is on none
-	deadline    time.Time // for reading
+	tap, bridge int       // interface indexes; bridge is 0 if the tap is not attached
+	deadline    time.Time // current read deadline
 	buffer      [tagBytes + headBytes]byte
 	auxiliary   [64]byte
 }
 
-// tagBytes is the length of a VLAN tag. The kernel takes the outer one out of a frame.
+// tagBytes is the length of a VLAN tag. The kernel strips the outer tag from captured frames.
 const tagBytes = 4
 
-// connectionsQueue is how many bytes may wait to be read: a guest sends bursts.
+// captureBufferSize is the socket's receive buffer size. It is large because guests send in bursts.
 const connectionsQueue = 8 << 20
 
-// listen begins to hear the segments of TCP that pass a tap: all, or a selection.
+// openCapture starts capturing TCP segments on a tap: all of them, or the sample that tcpFilter
+// selects.
 func listen(tap string, all bool) (*socket, error) {
 	link, err := netlink.LinkByName(tap)
 	if err != nil {
 		return nil, fmt.Errorf("look up tap %s: %w", tap, err)
 	}
-	// Made for no protocol: until it is bound it would hear every device.
+	// Use protocol 0, or the socket would capture from every device until it is bound.
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
@@ -56,14 +58,14 @@ func listen(tap string, all bool) (*socket, error) {
 	return s, nil
 }
 
-// choose has all segments of TCP be heard, or a selection.
+// setFilter selects whether all TCP segments are captured or only a sample.
 func (s *socket) choose(all bool) error {
 	program := filter(all)
 	return unix.SetsockoptSockFprog(s.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
 }
 
-// next waits for a segment until the deadline, or without end if that is zero. What is
-// none is not ok.
+// next waits for a frame until the deadline, or forever if the deadline is zero. ok is false if the
+// frame is not a TCP segment.
 func (s *socket) next(deadline time.Time) (heard segment, ok bool, err error) {
 	if !deadline.Equal(s.deadline) {
 		if err := s.file.SetReadDeadline(deadline); err != nil {
@@ -78,7 +80,7 @@ func (s *socket) next(deadline time.Time) (heard segment, ok bool, err error) {
 		n, extra, _, from, failed = unix.Recvmsg(int(fd), s.buffer[tagBytes:], s.auxiliary[:], 0)
 		return !errors.Is(failed, unix.EAGAIN)
 	})
-	if errors.Is(failed, unix.ENETDOWN) { // it is told once; when the tap is up again, it is heard again
+	if errors.Is(failed, unix.ENETDOWN) { // reported once; capture resumes when the tap is up again
 		return heard, false, nil
 	}
 	if err = errors.Join(err, failed); err != nil {
@@ -96,7 +98,7 @@ func (s *socket) next(deadline time.Time) (heard segment, ok bool, err error) {
 	return heard, ok, nil
 }
 
-// tagged puts the tag back that the kernel took out.
+// restoreTag returns the captured frame with the VLAN tag that the kernel stripped put back.
 func (s *socket) tagged(n int, about *unix.TpacketAuxdata) []byte {
 	protocol := about.Vlan_tpid
 	if about.Status&unix.TP_STATUS_VLAN_TPID_VALID == 0 {
@@ -108,23 +110,22 @@ func (s *socket) tagged(n int, about *unix.TpacketAuxdata) []byte {
 	return s.buffer[:tagBytes+n]
 }
 
-// auxiliary is what the kernel says of a packet beside it.
+// parseAuxdata returns the PACKET_AUXDATA control message in data, or nil.
 func auxiliary(data []byte) *unix.TpacketAuxdata {
-	head, about, _, err := unix.ParseOneSocketControlMessage(data) // nothing else was asked for
+	head, about, _, err := unix.ParseOneSocketControlMessage(data) // no other message was requested
 	if err != nil || head.Level != unix.SOL_PACKET || head.Type != unix.PACKET_AUXDATA || len(about) < int(unsafe.Sizeof(unix.TpacketAuxdata{})) {
 		return nil
 	}
 	return (*unix.TpacketAuxdata)(unsafe.Pointer(&about[0]))
 }
 
-// missed says whether segments were thrown away since it was asked last, for there was
-// no room for them.
+// hasDropped reports whether the receive buffer has overflowed since the previous call.
 func (s *socket) missed() bool {
 	stats, err := unix.GetsockoptTpacketStats(s.fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
 	return err != nil || stats.Drops > 0
 }
 
-// send sends a frame into the guest, or to the others on its network.
+// send injects a frame into the guest or into its bridge.
 func (s *socket) send(f frame) error {
 	to := unix.SockaddrLinklayer{Ifindex: s.tap, Protocol: network16(binary.BigEndian.Uint16(f.data[12:])), Halen: 6}
 	if !f.toGuest {
@@ -142,5 +143,5 @@ func (s *socket) send(f frame) error {
 
 func (s *socket) close() error { return s.file.Close() }
 
-// network16 is a number as the network has it.
+// htons converts v to network byte order on a little-endian host.
 func network16(v uint16) uint16 { return v<<8 | v>>8 }

@@ -7,31 +7,31 @@ import (
 	"net/netip"
 )
 
-// mostOpen bounds the connections of a card that are kept: they travel with every
-// checkpoint, and each takes 36 bytes there, with IPv6 60.
+// maxTrackedConns limits the connections tracked per NIC. They are sent with every checkpoint, at
+// 36 bytes each (60 for IPv6).
 const mostOpen = 1024
 
-// connectionsTable has the open connections of a card, as far as they were heard. If there are
-// more than it has room for, it forgets that which was silent for longest.
+// connTable lists the open connections seen on one NIC. When full, it evicts the connection that
+// has been idle longest.
 type connectionsTable struct {
 	byFlow  map[flow]*list.Element
-	order   *list.List // of *open, the one heard last first
-	changed bool       // since list was called last
+	order   *list.List // of *connEntry, most recently seen first
+	changed bool       // since the last call of list
 }
 
 type connectionsOpen struct {
 	flow
 	link
-	half bool // one end has said that it sends nothing more
-	by   bool // whether that was the guest
+	half bool // one end has sent FIN
+	by   bool // that end was the guest
 }
 
 func newTable() *connectionsTable {
 	return &connectionsTable{byFlow: map[flow]*list.Element{}, order: list.New()}
 }
 
-// heard learns from a segment. Not all have to be heard, but those that begin or end a
-// connection.
+// observe updates the table from a segment. The table must see every SYN, FIN and RST; other
+// segments may be sampled.
 func (t *connectionsTable) heard(s segment) {
 	e := t.byFlow[s.flow]
 	switch {
@@ -39,10 +39,10 @@ func (t *connectionsTable) heard(s segment) {
 		t.drop(e)
 		return
 	case s.has(flagSYN) && !s.has(flagACK):
-		t.drop(e) // the ports are used again
+		t.drop(e) // the ports are being reused
 		return
 	case e == nil && (s.has(flagFIN) || !s.fromGuest && !s.has(flagSYN)):
-		return // it ends, or is not the guest's: a bridge floods what it does not know
+		return // closing, or flooded by the bridge and not meant for this guest
 	case e == nil:
 		if t.order.Len() >= mostOpen {
 			t.drop(t.order.Back())
@@ -71,13 +71,13 @@ func (t *connectionsTable) drop(e *list.Element) {
 	}
 }
 
-// known is a connection that another host has heard.
+// connInfo describes an open connection as it is sent with a checkpoint.
 type known struct {
 	flow
 	link
 }
 
-// list gives the connections, the one heard last first.
+// list returns the connections, most recently seen first, and clears changed.
 func (t *connectionsTable) list() []known {
 	t.changed = false
 	all := make([]known, 0, t.order.Len())
@@ -88,21 +88,22 @@ func (t *connectionsTable) list() []known {
 	return all
 }
 
-// learn takes in what list gave on another host.
+// restore adds the connections that list returned on another host.
 func (t *connectionsTable) learn(all []known) {
 	for i := len(all) - 1; i >= 0; i-- {
 		t.heard(segment{flow: all[i].flow, link: all[i].link, fromGuest: true, flags: flagACK})
 	}
 }
 
-// errList: what came with a checkpoint is no list of connections.
+// errConnList means that the connection list of a checkpoint cannot be decoded.
 var errList = errors.New("the list of the guest's connections is damaged")
 
-// The form of a connection in a checkpoint: the card, how many tags there are and
-// whether the addresses are long, the tags, the ends' MACs, addresses and ports.
+// encodedIPv6 marks an IPv6 connection in an encoded list. Each entry holds the NIC index, a byte
+// with this bit and the number of VLAN tags, the tags, both MAC addresses, and the IP address and
+// port of each end.
 const long = 0x80
 
-// appendTo adds the connections of a card.
+// appendConns appends the encoded connections of one NIC to data.
 func appendTo(data []byte, card int, all []known) []byte {
 	for _, k := range all {
 		var tags, kind byte
@@ -126,7 +127,7 @@ func appendTo(data []byte, card int, all []known) []byte {
 	return data
 }
 
-// connectionsDecode gives the connections by card.
+// decodeConns decodes a connection list and groups it by NIC index.
 func connectionsDecode(data []byte) (map[int][]known, error) {
 	all := map[int][]known{}
 	for len(data) > 0 {

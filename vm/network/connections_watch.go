@@ -10,56 +10,56 @@ import (
 	"time"
 )
 
-// Config describes a guest that runs here.
+// TrackerConfig describes the running guest whose connections a ConnTracker follows.
 type Config struct {
-	Taps  []string       // of its cards, by their number; empty: that card has none
-	VLANs map[string]int // by tap
+	Taps  []string       // by NIC index; empty for a NIC without a tap
+	VLANs map[string]int // VLAN ID by tap name
 	// Resumed is set for a guest that was resumed from a checkpoint.
 	Resumed *Resumed
 	Log     *slog.Logger
 }
 
-// Resumed is what is known of a guest's resume.
+// ResumeInfo describes the resume of a guest from a checkpoint.
 type Resumed struct {
-	// Open is what List gave when the checkpoint was taken, and since; empty: nothing is
-	// known.
+	// Connections is what ConnTracker.List returned at the checkpoint or later. It is empty if
+	// nothing is known.
 	Open []byte
-	// Held: no client was told that the guest has more than it has now. What it waits for comes
-	// again, be it after a minute.
+	// OutputBuffered means that no client has received an ACK for data the guest has lost. Clients
+	// will retransmit whatever the guest expects, even if that takes a minute.
 	Held bool
-	// Running waits until the guest runs: one that its user paused answers nobody.
+	// WaitRunning blocks until the guest runs. A guest that its user has paused answers no probes.
 	Running func(ctx context.Context) error
-	// Ended is told how many connections had to be ended.
+	// OnReset is called with the number of connections that had to be reset.
 	Ended func(number int)
 }
 
-// sits is how long after a resume the judge hears all segments. Connections that are
-// not on the list are judged when their client speaks, which may be as long after the
-// resume as the guest was away before it.
+// detectionPeriod is how long after a resume the breakDetector sees every segment. A connection
+// missing from the list is checked only when its client sends, and retransmission backoff can delay
+// that by as long as the guest was down.
 const sits = 20 * time.Second
 
-// telling is when after a resume it is told how many connections were ended: those on
-// the list are judged by then.
+// reportDelays are the times after a resume at which resets are reported. The listed connections
+// have been checked by the first.
 var telling = []time.Duration{3 * time.Second, sits}
 
-// Watch knows the open connections of one running guest, and ends those that its resume
+// ConnTracker tracks the open TCP connections of one running guest and resets those that a resume
 // has broken.
 type Watch struct {
 	config Config
 	cards  []card
 	ended  atomic.Int64
-	open   func(tap string, all bool) (*socket, error) // listen
+	open   func(tap string, all bool) (*socket, error) // openCapture; replaced in tests
 }
 
-// card is one of the guest's, as its goroutine hears it.
+// trackedNIC is the state of one NIC. mu guards table and list.
 type card struct {
 	tap   string
 	mu    sync.Mutex
 	table *connectionsTable
-	list  []byte // of the table, as long as that has not changed
+	list  []byte // encoded table; valid until the table changes
 }
 
-// New is a watch that hears nothing before Run.
+// NewConnTracker returns a tracker. Capturing starts with Run.
 func New(config Config) *Watch {
 	w := &Watch{config: config, cards: make([]card, len(config.Taps)), open: func(tap string, all bool) (*socket, error) {
 		s, err := listen(tap, all)
@@ -74,8 +74,8 @@ func New(config Config) *Watch {
 	return w
 }
 
-// List gives the connections that are open, for whoever may resume the guest. It stays
-// the same until one is opened or closed. A Watch that is nil knows none.
+// List returns the encoded open connections, for the host that may resume the guest. The result
+// changes only when a connection opens or closes. A nil tracker returns nil.
 func (w *Watch) List() (list []byte) {
 	if w == nil {
 		return nil
@@ -92,7 +92,7 @@ func (w *Watch) List() (list []byte) {
 	return list
 }
 
-// Run listens until ctx ends.
+// Run tracks connections until ctx is done.
 func (w *Watch) Run(ctx context.Context) {
 	var open map[int][]known
 	resumed := w.config.Resumed
@@ -125,7 +125,7 @@ func (w *Watch) Run(ctx context.Context) {
 	w.report()
 }
 
-// tell tells how many connections were ended, when that is known.
+// reportResets reports the number of reset connections at each of reportDelays.
 func (w *Watch) tell(ctx context.Context) {
 	began := time.Now()
 	for _, at := range telling {
@@ -144,7 +144,7 @@ func (w *Watch) report() {
 	}
 }
 
-// listen hears one card until ctx ends.
+// trackNIC captures on one NIC until ctx is done.
 func (w *Watch) listen(ctx context.Context, c *card, open []known) error {
 	socket, err := w.open(c.tap, w.config.Resumed != nil)
 	if err != nil {
@@ -173,7 +173,7 @@ func (w *Watch) listen(ctx context.Context, c *card, open []known) error {
 	}
 }
 
-// judge has the judge sit on a card.
+// detectBreaks runs the detector on one NIC for detectionPeriod.
 func (w *Watch) judge(c *card, socket *socket, judge *judge) error {
 	send := func(frames []frame) {
 		for _, f := range frames {

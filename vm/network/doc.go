@@ -1,46 +1,45 @@
-// Package network makes and removes the host's end of a guest's network card:
-// a persistent tap, attached to a bridge.
+// Package network manages the host side of guest networking: taps and bridges, traffic filters,
+// resets of TCP connections after a failover, and load-balanced virtual IPs.
 //
-// It must not know of guests: it gets names and addresses. It makes the bridges of
-// private networks, and changes no other beyond adding its port, except that a bridge without ports
-// keeps the address it has.
+// The package must not know about guests; callers pass names and addresses. It creates the bridges
+// of private networks. On any other bridge it only adds ports, and pins the bridge's MAC address if
+// a new port would change it.
+//
+// # Taps
+//
+// The host end of a guest's NIC is a persistent tap attached to a bridge. Invariants:
+//   - A managed tap is named vmc<first 8 characters of the UUID>n<NIC index>, so a later process
+//     can find it again. RemoveTap refuses any other name.
+//   - AttachTap leaves either a new tap that is up, or no tap. A leftover tap is recreated, because
+//     it retains the offload settings of its last user.
+//
+// # Resetting broken TCP connections
+//
+// A guest resumed from a checkpoint has lost everything it sent and received after that checkpoint,
+// but its clients have not. A client may acknowledge data that the guest has no record of sending,
+// or never retransmit data that the guest still expects. Such a connection hangs forever, and the
+// guest holds on to its resources, such as database locks. A ConnTracker therefore resets both
+// ends, and leaves intact connections alone.
+//
+// The tracker captures packets on the tap of each NIC and has two parts:
+//   - A connTable lists the open connections. The list is sent with each checkpoint, so the host
+//     that resumes the guest also knows the idle connections.
+//   - A breakDetector decides, for a limited time after a resume, which connections are broken.
 //
 // Invariants:
-//   - A tap of ours is called vmc<8 of the uuid>n<card>, so both the creating
-//     and a later process find it again, and Remove refuses any other name.
-//   - Attach leaves a tap that is new and up, or none. A tap that was left
-//     over is made anew, for it keeps the offloads of its last user.
+//   - A connection is reset only on proof: the guest and the client report sequence numbers that
+//     contradict each other. Retransmissions, reordered packets and packets dropped by the capture
+//     socket are not proof.
+//   - The table and the detector do no I/O and track a bounded number of connections.
+//   - Tracking never delays guest traffic, because the socket receives copies.
 //
-// # Connections (files connections*.go)
+// # Virtual IPs
 //
-// This part ends the TCP connections of a guest that a resume has broken.
+// RunService has the kernel balance TCP connections to a virtual IP (VIP) across the healthy
+// instances of a service.
 //
-// A guest that is resumed from a checkpoint has forgotten what it sent and received
-// after it. A client has not: it acknowledges what the guest does not know to have
-// sent, or never sends again what the guest still waits for. Such a connection hangs
-// for ever, and the guest keeps what belongs to it, such as a database's locks. So
-// both ends are reset; connections that can go on do.
-//
-// A Watch listens on one card of the guest, at its tap:
-//
-//   - the table has the connections that are open. They travel with each checkpoint,
-//     so that the host that resumes the guest knows those on which nobody speaks;
-//   - the judge decides, for a while after a resume, which of them are broken.
-//
-// Invariants:
-//   - The judge has a proof before it ends a connection: a number of the guest and
-//     one of the client that cannot both be true. Retransmissions, packets in a wrong
-//     order and packets that the socket missed are none.
-//   - Table and judge do no I/O, and keep a bounded number of connections.
-//   - Nothing here holds the guest's traffic up: what is heard are copies.
-//
-// # Spread (files spread*.go)
-//
-// This part has the kernel spread the TCP connections to one address over the instances of a
-// service that answer.
-//
-// The address is in a network namespace of its own, which hangs on a bridge as a guest does and ends
-// with this process: the host's addresses, routes and firewall stay as they are. Both hosts ask the
-// network all the time who has the address, and take it when nobody does. So the network on which it
-// matters decides, whatever else fails.
+// The VIP lives in its own network namespace, which is attached to a bridge like a guest and
+// disappears with this process. The host's addresses, routes and firewall are untouched. Both hosts
+// continuously send ARP probes for the VIP and claim it when nobody answers. Ownership is thus
+// decided on the network that clients use, whatever else fails.
 package network

@@ -14,18 +14,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FirewallAdvice opens a bridge that Walled names.
+// FirewallAdvice returns instructions for unblocking a bridge that BlockedBridges reports.
 func FirewallAdvice(bridge string) string {
 	return fmt.Sprintf("let it through, as with `iptables -I FORWARD -i %s -o %[1]s -j ACCEPT`, at every boot", bridge)
 }
 
-// callsFirewall says whether the host's firewall sees what only crosses a bridge.
+// bridgeNFCallPath is the sysctl that makes bridged traffic pass through the host's firewall.
 const callsFirewall = "/proc/sys/net/bridge/bridge-nf-call-iptables"
 
-// Walled are the bridges of this host with a network card, and the networks of guests, that no connection crosses: the
-// firewall sees what does, forwards nothing by default, and has no rule that might let a new
-// one through. Docker and ufw leave hosts so. A bridge for which a rule might accept anything
-// but a ping is not among them, for rules are read, not played.
+// BlockedBridges returns the bridges across which the host's firewall drops every new connection.
+// Only private networks and bridges with a port other than a tap are considered.
+//
+// A bridge is blocked if br_netfilter is active, the forward policy is drop, and no rule might
+// accept a new connection. Docker and ufw leave hosts in this state. Rules are inspected, not
+// evaluated, so any rule that might accept more than a ping counts as unblocking the bridge.
 func Walled() ([]string, error) {
 	if data, err := os.ReadFile(callsFirewall); err != nil || strings.TrimSpace(string(data)) != "1" {
 		return nil, nil
@@ -75,13 +77,13 @@ func Walled() ([]string, error) {
 	return walled, nil
 }
 
-// wall is what drops all that is forwarded but for its exceptions.
+// forwardFilter is a rule set whose forward policy is drop.
 type wall interface {
-	// opens says whether a rule might let a new connection over a bridge.
+	// mayAllow reports whether a rule might accept a new connection across the bridge.
 	opens(bridge *netlink.LinkAttrs) (bool, error)
 }
 
-// chain is one of nf_tables, which most firewalls use, as iptables does, too.
+// nftChain identifies a chain in nf_tables, the backend of most firewalls, including iptables-nft.
 type chain struct {
 	family      byte
 	table, name string
@@ -91,7 +93,7 @@ func (c chain) opens(bridge *netlink.LinkAttrs) (bool, error) {
 	return c.mayAccept(bridge, map[string]bool{})
 }
 
-// attrs are a netlink message's, by their numbers; of several with one number, the last.
+// nlAttrs holds the attributes of a netlink message by type. Of duplicates, the last wins.
 type attrs map[uint16][]byte
 
 func parse(data []byte) (attrs, error) {
@@ -115,9 +117,9 @@ func (a attrs) number(key uint16) (n uint32, ok bool) {
 
 func (a attrs) text(key uint16) string { return string(bytes.TrimRight(a[key], "\x00")) }
 
-// dump lists chains or rules: the family of each, and its attributes.
+// dumpNFT lists chains or rules, and returns the attributes and address family of each.
 func dump(get, found int, family byte, of ...*nl.RtAttr) (list []attrs, families []byte, err error) {
-	const header = 4 // nfgenmsg: family, version, resource
+	const header = 4 // nfgenmsg: family, version, resource ID
 	messages, err := whole(func() ([][]byte, error) {
 		req := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_NFTABLES<<8|get, syscall.NLM_F_DUMP)
 		asked := []byte{family, unix.NFNETLINK_V0, 0, 0}
@@ -143,7 +145,7 @@ func dump(get, found int, family byte, of ...*nl.RtAttr) (list []attrs, families
 	return list, families, nil
 }
 
-// forwardingNothing are the chains that drop what is forwarded unless a rule accepts it.
+// forwardDropChains returns the IPv4 and inet forward chains whose policy is drop.
 func forwardingNothing() (walls []chain, err error) {
 	list, families, err := dump(unix.NFT_MSG_GETCHAIN, unix.NFT_MSG_NEWCHAIN, unix.NFPROTO_UNSPEC)
 	if err != nil {
@@ -164,15 +166,15 @@ func forwardingNothing() (walls []chain, err error) {
 	return walls, nil
 }
 
-// Verdicts of netfilter that the unix package does not name.
+// Netfilter verdicts that package unix does not define.
 const (
 	verdictDrop   = 0
 	verdictAccept = 1
 	verdictQueue  = 3
 )
 
-// mayAccept says whether a rule of the chain, or of one that it leads to, might accept a
-// new connection over a bridge.
+// mayAccept reports whether a rule in the chain, or in a chain it jumps to, might accept a new
+// connection across the bridge.
 func (c chain) mayAccept(bridge *netlink.LinkAttrs, seen map[string]bool) (bool, error) {
 	if seen[c.name] {
 		return false, nil
@@ -185,7 +187,7 @@ func (c chain) mayAccept(bridge *netlink.LinkAttrs, seen map[string]bool) (bool,
 	}
 	for _, rule := range rules {
 		if rule.text(unix.NFTA_RULE_CHAIN) != c.name || rule.text(unix.NFTA_RULE_TABLE) != c.table {
-			continue // an old kernel lists all
+			continue // old kernels ignore the dump filter
 		}
 		accepts, next, err := outcome(rule[unix.NFTA_RULE_EXPRESSIONS], bridge)
 		if err == nil && next != "" {
@@ -198,7 +200,7 @@ func (c chain) mayAccept(bridge *netlink.LinkAttrs, seen map[string]bool) (bool,
 	return false, nil
 }
 
-// content is what a register of a rule has, as far as it matters.
+// registerContent classifies the value that a rule has loaded into a register.
 type content int
 
 const (
@@ -206,15 +208,15 @@ const (
 	interfaceName
 	protocol
 	connState
-	oldState // not zero for packets of connections that were let through before
+	oldState // nonzero only for packets of existing connections
 )
 
-// States of a connection, as bits, that a first packet may have.
+// firstPacketStates is the mask of conntrack states that a connection's first packet can have.
 const firstPackets = 1<<3 | 1<<6 // new, untracked
 
-// outcome is what a rule does with a new connection over a bridge: it might accept it, or
-// look into the next chain. It does nothing with it if it is about another interface, about
-// pings, or about connections that there are.
+// analyzeRule reports whether a rule might accept a new connection across the bridge, or returns
+// the chain that the rule jumps to. Rules that match only other interfaces, ICMP or existing
+// connections do neither.
 func outcome(expressions []byte, bridge *netlink.LinkAttrs) (accepts bool, next string, err error) {
 	list, err := nl.ParseRouteAttr(expressions)
 	if err != nil {
@@ -260,9 +262,9 @@ func outcome(expressions []byte, bridge *netlink.LinkAttrs) (accepts bool, next 
 			}
 		case "lookup":
 			if to, maps := a.number(unix.NFTA_LOOKUP_DREG); maps && to == unix.NFT_REG_VERDICT {
-				return true, "", nil // a map may have any verdict
+				return true, "", nil // a verdict map can yield any verdict
 			}
-		case "queue": // another program decides
+		case "queue": // a userspace program decides
 			return true, "", nil
 		case "target":
 			if a.text(unix.NFTA_TARGET_NAME) == "NFQUEUE" {
@@ -273,7 +275,7 @@ func outcome(expressions []byte, bridge *netlink.LinkAttrs) (accepts bool, next 
 	return false, "", nil
 }
 
-// loaded is which register an expression fills, and with what.
+// analyzeLoad returns the register that an expression writes and the kind of value written.
 func loaded(expression string, a attrs, registers map[uint32]content) (to uint32, what content) {
 	number := func(key uint16) uint32 { n, _ := a.number(key); return n }
 	switch expression {
@@ -285,7 +287,7 @@ func loaded(expression string, a attrs, registers map[uint32]content) (to uint32
 			what = protocol
 		}
 	case "payload":
-		const ofIPv4 = 9 // where its header has the protocol
+		const ofIPv4 = 9 // offset of the protocol field in the IPv4 header
 		if to = number(unix.NFTA_PAYLOAD_DREG); number(unix.NFTA_PAYLOAD_BASE) == unix.NFT_PAYLOAD_NETWORK_HEADER && number(unix.NFTA_PAYLOAD_OFFSET) == ofIPv4 && number(unix.NFTA_PAYLOAD_LEN) == 1 {
 			what = protocol
 		}
@@ -303,7 +305,7 @@ func loaded(expression string, a attrs, registers map[uint32]content) (to uint32
 	return to, what
 }
 
-// mayMatch says whether a comparison may be true of a new connection over a bridge.
+// mayMatch reports whether a cmp expression might be true for a new connection across the bridge.
 func (a attrs) mayMatch(registers map[uint32]content, bridge string) bool {
 	data, err := parse(a[unix.NFTA_CMP_DATA])
 	if err != nil {
@@ -323,13 +325,14 @@ func (a attrs) mayMatch(registers map[uint32]content, bridge string) bool {
 	return true
 }
 
-// old says whether a match of iptables is about connections that were let through before.
+// matchesOnlyExisting reports whether an iptables conntrack match selects only existing
+// connections.
 func old(a attrs) bool {
 	revision, _ := a.number(unix.NFTA_MATCH_REV)
 	return oldStates(revision, a[unix.NFTA_MATCH_INFO])
 }
 
-// oldStates says so of what the match `conntrack` has (struct xt_conntrack_mtinfo3).
+// conntrackOnlyExisting is matchesOnlyExisting for the raw struct xt_conntrack_mtinfo3.
 func oldStates(revision uint32, info []byte) bool {
 	const flags, inverted, states, byState = 146, 148, 150, 1
 	if revision < 2 || len(info) < states+2 {
@@ -339,8 +342,8 @@ func oldStates(revision uint32, info []byte) bool {
 	return at(flags)&byState != 0 && at(inverted)&byState == 0 && at(states)&firstPackets == 0
 }
 
-// isNamed compares an interface's name with what a rule has: all of it up to a zero, or,
-// without one, how it begins.
+// matchesInterface reports whether an interface name matches a rule's pattern: exactly if the
+// pattern is NUL-terminated, and as a prefix otherwise.
 func isNamed(name string, rule []byte) bool {
 	if exact, _, found := bytes.Cut(rule, []byte{0}); found {
 		return name == string(exact)

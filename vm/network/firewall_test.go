@@ -11,8 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// TestWalled: a bridge is named when the firewall drops for certain what crosses it, and
-// only then.
+// A bridge is reported as blocked if and only if the firewall is certain to drop its traffic.
 func TestWalled(t *testing.T) {
 	ownNetwork(t)
 	if err := os.WriteFile(callsFirewall, []byte("1"), 0); errors.Is(err, os.ErrNotExist) {

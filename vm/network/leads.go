@@ -8,8 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Leading are the bridges of this host through which a guest reaches more than other
-// guests: a port is no tap, or the host has an address there, as where it forwards.
+// BridgesWithUplink returns the bridges through which a guest can reach more than other guests.
+// Such a bridge has a port that is neither a tap nor a service port, or a host address that is not
+// link-local, as on a host that routes.
 func Leading() ([]string, error) {
 	links, err := whole(netlink.LinkList)
 	if err != nil {

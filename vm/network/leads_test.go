@@ -7,8 +7,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// TestLeading: a bridge that has only guests leads nowhere, until it has a card or the
-// host an address there.
+// A bridge with only guests has no uplink until it gets a NIC or a host address.
 func TestLeading(t *testing.T) {
 	ownNetwork(t)
 	expect := func(when string, want ...string) {

@@ -15,11 +15,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// legacyTables names the tables of iptables-legacy, which nf_tables does not list. To ask for
-// one that is not there would load the kernel's module for it.
+// legacyTablesPath lists the loaded iptables-legacy tables, which nf_tables does not report. It is
+// read first, because querying an absent table would load its kernel module.
 const legacyTables = "/proc/thread-self/net/ip_tables_names"
 
-// legacyWall is the firewall of iptables-legacy if it drops what is forwarded, else nil.
+// legacyForwardFilter returns the iptables-legacy filter table if its FORWARD policy is drop, and
+// nil otherwise.
 func legacyWall() (wall, error) {
 	names, err := os.ReadFile(legacyTables)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Contains(strings.Fields(string(names)), "filter") {
@@ -39,13 +40,13 @@ func legacyWall() (wall, error) {
 	return t, nil
 }
 
-// table has the rules of all chains one behind the other. A chain is where a jump leads.
+// legacyTable holds the rules of all chains back to back. A chain is identified by its offset.
 type table struct {
 	rules       []byte
-	first, last uint32 // rules for what is forwarded; the last is the policy
+	first, last uint32 // offsets of the FORWARD rules; last is the policy
 }
 
-// What the kernel answers, as linux/netfilter_ipv4/ip_tables.h has it.
+// Kernel structures from linux/netfilter_ipv4/ip_tables.h.
 type (
 	tableInfo struct {
 		Name        [32]byte
@@ -64,7 +65,7 @@ type (
 		_                    uint32
 		Packets, Bytes       uint64
 	}
-	// element begins a match or the target; what follows is its own.
+	// xtHeader starts a match or a target; extension-specific data follows it.
 	element struct {
 		Size     uint16
 		Name     [29]byte
@@ -72,7 +73,7 @@ type (
 	}
 )
 
-// readFilter asks for the table `filter`, again if somebody changes it meanwhile.
+// readLegacyFilter reads the filter table, and retries if the table changes during the read.
 func readFilter() (*table, error) {
 	const getInfo, getRules, head, tries = 64, 65, 40, 5
 	socket, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
@@ -100,7 +101,7 @@ func readFilter() (*table, error) {
 	return nil, err
 }
 
-// ask has the kernel answer a question in place.
+// getsockopt sends the request in buf and lets the kernel overwrite it with the reply.
 func ask(socket, option int, question []byte) error {
 	size := uint32(len(question))
 	_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(socket), unix.SOL_IP, uintptr(option),
@@ -116,12 +117,12 @@ func decode(data []byte, to any) error {
 	return err
 }
 
-// oldRule is one of the table.
+// legacyRule is one decoded rule of a legacyTable.
 type oldRule struct {
 	ruleHead
 	matches []byte
-	target  string // empty: verdict counts
-	verdict int32  // from 0 on, where a jump leads; below, a verdict's number
+	target  string // empty for the standard target, which uses verdict
+	verdict int32  // jump offset if >= 0, else -(netfilter verdict)-1
 	next    uint32
 }
 
@@ -152,8 +153,8 @@ func (t *table) opens(bridge *netlink.LinkAttrs) (bool, error) {
 	return t.mayAccept(t.first, bridge.Name, map[uint32]bool{})
 }
 
-// mayAccept says whether a rule of the chain that begins there, or of one that it leads to,
-// might accept a new connection over a bridge.
+// mayAccept reports whether a rule in the chain at the given offset, or in a chain it jumps to,
+// might accept a new connection across the bridge.
 func (t *table) mayAccept(at uint32, bridge string, seen map[uint32]bool) (bool, error) {
 	for !seen[at] && at != t.last {
 		seen[at] = true
@@ -163,7 +164,7 @@ func (t *table) mayAccept(at uint32, bridge string, seen map[uint32]bool) (bool,
 		}
 		about := r.mayMatch(bridge)
 		switch {
-		case r.target == "ERROR": // the next chain begins
+		case r.target == "ERROR": // start of the next chain
 			return false, nil
 		case about && (r.target == "NFQUEUE" || r.target == "" && (r.verdict == -verdictAccept-1 || r.verdict == -verdictQueue-1)):
 			return true, nil
@@ -177,7 +178,7 @@ func (t *table) mayAccept(at uint32, bridge string, seen map[uint32]bool) (bool,
 	return false, nil
 }
 
-// mayMatch says whether a rule may be about a new connection over a bridge, other than a ping.
+// mayMatch reports whether the rule might match a new non-ICMP connection across the bridge.
 func (r oldRule) mayMatch(bridge string) bool {
 	const notIn, notOut, notProtocol = 0x01, 0x02, 0x40
 	if named(bridge, r.In, r.InMask) == (r.Inverted&notIn != 0) || named(bridge, r.Out, r.OutMask) == (r.Inverted&notOut != 0) ||
@@ -198,7 +199,7 @@ func (r oldRule) mayMatch(bridge string) bool {
 	return true
 }
 
-// named compares a name with what a rule has of one.
+// matchesMasked reports whether an interface name matches a rule's name under its mask.
 func named(name string, rule, mask [16]byte) bool {
 	var padded [16]byte
 	copy(padded[:], name)

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Neighbours are the addresses at which this host has met a network card. It has met none of a
-// guest with which it has not spoken.
+// NeighbourIPs returns the IP addresses that the host's neighbour (ARP and NDP) table has for a MAC
+// address. The table has none for a guest that has not exchanged packets with the host.
 func Neighbours(mac string) (addresses []netip.Addr) {
 	list, err := whole(func() ([]netlink.Neigh, error) { return netlink.NeighList(0, unix.AF_UNSPEC) })
 	if err != nil {

@@ -14,19 +14,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A private network is a bridge on which the host neither speaks nor hears, with a trunk that leads
-// to the same one on the other host.
+// A private network is a bridge on which the host neither sends nor receives. A trunk port links it
+// to the bridge of the same name on the other host.
 const privatePrefix, trunkPrefix = "vmn-", "vmt-"
 
 var privateForm = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,10}$`)
 
-// making is held while such a bridge is made or removed.
+// privateBridgeMu serializes the creation and removal of private bridges.
 var making sync.Mutex
 
-// Private is the bridge of a network between guests alone.
+// PrivateBridge returns the bridge name of a private (guest-only) network.
 func Private(name string) string { return privatePrefix + name }
 
-// PrivateOf is the network that has a bridge; empty: it is another kind of bridge.
+// PrivateNetworkOf returns the private network that a bridge belongs to, or "" for any other
+// bridge.
 func PrivateOf(bridge string) string {
 	if !isPrivate(bridge) {
 		return ""
@@ -34,14 +35,16 @@ func PrivateOf(bridge string) string {
 	return strings.TrimPrefix(bridge, privatePrefix)
 }
 
-// PrivateName makes the name of a network of small letters, digits, dots and hyphens.
+// SanitizePrivateName derives a private network name from a string of lower-case letters, digits,
+// dots and hyphens.
 func PrivateName(plain string) string {
 	return cmp.Or(strings.ReplaceAll(plain[:min(len(plain), 11)], ".", "-"), "apart")
 }
 
 func isPrivate(bridge string) bool { return strings.HasPrefix(bridge, privatePrefix) }
 
-// CheckPrivate says what is wrong with the network of a card, which may have none.
+// CheckPrivate validates the network and bridge options of a NIC. name is empty if the NIC is not
+// on a private network.
 func CheckPrivate(name, bridge string) error {
 	switch {
 	case name == "" && isPrivate(bridge):
@@ -71,12 +74,13 @@ func makePrivate(name string) (netlink.Link, error) {
 	return link, netlink.LinkSetUp(link)
 }
 
-// hush keeps the host from speaking IPv6 on a port.
+// disableIPv6 stops the host from sending IPv6 traffic on a port.
 func hush(port string) {
-	_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+port+"/disable_ipv6", []byte("1"), 0) // it may have none
+	_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+port+"/disable_ipv6", []byte("1"), 0) // the kernel may lack IPv6
 }
 
-// Trunk is a port of a private network, until it is closed. Each Read and Write is a frame.
+// OpenTrunk adds a trunk port to a private network. The port exists until the file is closed. Each
+// Read or Write transfers one frame.
 func Trunk(name string) (*os.File, error) {
 	bridge, err := makePrivate(Private(name))
 	if err != nil {
@@ -95,7 +99,7 @@ func Trunk(name string) (*os.File, error) {
 	return tap.Fds[0], nil
 }
 
-// RemovePrivate removes a private network's bridge, unless something is on it.
+// RemovePrivate removes the bridge of a private network, unless the bridge still has ports.
 func RemovePrivate(name string) error {
 	making.Lock()
 	defer making.Unlock()

@@ -10,21 +10,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What becomes of a frame. One that passes goes on to the next program.
+// tc actions (TC_ACT_UNSPEC and TC_ACT_SHOT). A frame that passes continues to the next filter.
 const pass, drop = -1, 2
 
-// Places in what the kernel says of a frame, which has its outer tag apart.
+// Offsets in struct __sk_buff, which holds the outer VLAN tag separately from the frame.
 const atMark, atTagged, atTag = 8, 20, 24
 
-// Places in a frame.
+// Offsets in an Ethernet frame.
 const (
 	atSource, atType          = 6, 12
-	atSenderMAC, atSenderIP   = 22, 28 // of ARP
+	atSenderMAC, atSenderIP   = 22, 28 // in an ARP packet
 	atProtocol, atIP4, atPort = 23, 26, 36
 	atIP6                     = 22
 )
 
-// program is put together line by line. R6 is the frame.
+// program builds an eBPF tc program. R6 holds the skb.
 type program struct{ code asm.Instructions }
 
 func newProgram() *program { return &program{asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1)}} }
@@ -37,13 +37,15 @@ func (p *program) add(lines ...asm.Instruction) { p.code = append(p.code, lines.
 
 func (p *program) label(name string) { p.add(asm.Mov.Imm(asm.R0, 0).WithSymbol(name)) }
 
-// read has R0 be four bytes of the frame, which is dropped if it is shorter.
+// read emits code that loads four bytes of the frame into R0, and drops the frame if it is too
+// short.
 func (p *program) read(at int) {
 	p.add(asm.Mov.Reg(asm.R1, asm.R6), asm.Mov.Imm(asm.R2, int32(at)), asm.Mov.Reg(asm.R3, asm.RFP), asm.Add.Imm(asm.R3, -4), asm.Mov.Imm(asm.R4, 4),
 		asm.FnSkbLoadBytes.Call(), asm.JNE.Imm(asm.R0, 0, "drop"), asm.LoadMem(asm.R0, asm.RFP, -4, asm.Word), asm.HostTo(asm.BE, asm.R0, asm.Word))
 }
 
-// want goes on at a label unless the frame has the first bits of these bytes.
+// want emits code that jumps to the label otherwise unless the frame, at the given offset, matches
+// the leading bits of bytes.
 func (p *program) want(at int, bytes []byte, bits int, otherwise string) {
 	bytes = append(bytes[:len(bytes):len(bytes)], 0, 0, 0)
 	for i := 0; i == 0 || i*8 < bits; i += 4 {
@@ -57,7 +59,8 @@ func (p *program) wantNumber(at int, n uint16, otherwise string) {
 	p.want(at, binary.BigEndian.AppendUint16(nil, n), 16, otherwise)
 }
 
-// allow takes the frame if it has one of the addresses of so many bits.
+// allow emits code that accepts the frame if the address at the given offset lies in one of the
+// prefixes. bits selects the address family: 32 or 128.
 func (p *program) allow(at, bits int, sources []netip.Prefix, more ...string) {
 	for _, text := range more {
 		sources = append(sources[:len(sources):len(sources)], netip.MustParsePrefix(text))
@@ -83,7 +86,7 @@ func (r Rules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.Instr
 		return verdict(pass)
 	}
 	p := newProgram()
-	if r.VLAN != 0 { // a second tag would lead into another VLAN
+	if r.VLAN != 0 { // a second tag would allow VLAN hopping
 		p.add(asm.LoadMem(asm.R0, asm.R6, atTagged, asm.Word), asm.JNE.Imm(asm.R0, 0, "drop"))
 	}
 	if r.filters() {
@@ -99,14 +102,14 @@ func (r Rules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.Instr
 	if len(sources) > 0 {
 		p.wantNumber(atType, unix.ETH_P_IP, "ip6")
 		p.allow(atIP4, 32, sources)
-		p.want(atProtocol, []byte{unix.IPPROTO_UDP}, 8, "drop") // DHCP, by who has no address yet
+		p.want(atProtocol, []byte{unix.IPPROTO_UDP}, 8, "drop") // DHCP from a guest that has no address yet
 		p.wantNumber(atPort, 67, "drop")
 		p.allow(atIP4, 32, nil, "0.0.0.0/32")
 		p.label("ip6")
 		p.wantNumber(atType, unix.ETH_P_IPV6, "other")
 		p.allow(atIP6, 128, sources, "fe80::/10", "::/128")
 		p.label("other")
-		p.wantNumber(atType, unix.ETH_P_RARP, "drop") // QEMU says where the guest is
+		p.wantNumber(atType, unix.ETH_P_RARP, "drop") // QEMU's self-announcement
 	}
 	p.label("good")
 	if r.VLAN != 0 {
@@ -128,7 +131,7 @@ func (r Rules) toGuest() asm.Instructions {
 	return p.end()
 }
 
-// detour sends every frame out of another link.
+// redirectProgram returns a program that redirects every frame to the egress of another link.
 func detour(link int) asm.Instructions {
 	return asm.Instructions{asm.Mov.Imm(asm.R1, int32(link)), asm.Mov.Imm(asm.R2, 0), asm.FnRedirect.Call(), asm.Return()}
 }

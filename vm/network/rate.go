@@ -9,10 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// queueOf is the link on which what a tap receives waits: only what is sent can.
+// ifbName returns the name of the IFB device that shapes a tap's ingress. A qdisc can queue only
+// egress traffic.
 func queueOf(tap string) string { return "vmq" + strings.TrimPrefix(tap, prefix) }
 
-// SetRate bounds the bytes a second that pass a tap, each way; 0: no bound.
+// SetRate limits a tap to rate bytes per second in each direction. A rate of 0 removes the limit.
 func SetRate(tap string, rate int64) error {
 	if err := setRate(tap, rate); err != nil {
 		return fmt.Errorf("limit the rate of tap %s: %w", tap, err)
@@ -48,7 +49,8 @@ func setRate(tap string, rate int64) error {
 	return hangAt(link, netlink.HANDLE_MIN_INGRESS, 2, detour(queue.Attrs().Index))
 }
 
-// bucket lets 20 ms of the rate pass at once, and 100 ms wait.
+// tokenBucket returns a TBF qdisc that allows bursts of 20 ms and queues 100 ms of traffic at the
+// given rate.
 func bucket(link netlink.Link, rate int64) *netlink.Tbf {
 	burst := max(rate/50, 16<<10)
 	return &netlink.Tbf{

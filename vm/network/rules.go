@@ -14,29 +14,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Values of Rules.Filter; empty is FilterOff.
+// Values of Rules.Filter. Empty means FilterOff.
 const (
 	FilterMAC = "mac"
 	FilterOff = "off"
 )
 
-// Ours marks frames that this program sends to a guest, which need no tag.
+// InjectedMark is the skb mark of frames that vmctl injects into a guest. They bypass the VLAN
+// check.
 const Ours = 0x766d63
 
 const mostAddresses = 16
 
-// Rules say what passes a tap. They hang on the tap itself: no firewall that is loaded anew takes
-// them away, and the bridge needs no settings.
+// Rules configure anti-spoofing and VLAN tagging for a NIC. They are attached to the tap itself, so
+// they survive a firewall reload and need no bridge settings.
 type Rules struct {
-	MAC    string   // of the card
-	Filter string   // FilterMAC: it sends with no other
-	IP     []string // addresses and networks; if there are any it sends with no other, nor with another MAC
-	VLAN   int      // its frames get this tag, and it hears only those that have it; 0: all pass as they are
+	MAC    string   // the NIC's address
+	Filter string   // FilterMAC drops frames with any other source MAC
+	IP     []string // allowed source addresses and networks; if any, implies FilterMAC
+	VLAN   int      // access VLAN: tag sent frames, deliver only those with the tag; 0 passes all unchanged
 }
 
 func (r Rules) filters() bool { return r.Filter == FilterMAC || len(r.IP) > 0 }
 
-// Check says what is wrong with the rules of a card.
+// Check validates the rules of a NIC. bridged says whether the NIC is on a bridge or private
+// network.
 func (r Rules) Check(bridged bool) error {
 	switch {
 	case r.Filter != "" && r.Filter != FilterMAC && r.Filter != FilterOff:
@@ -59,7 +61,7 @@ func (r Rules) prefixes() (list []netip.Prefix, err error) {
 		prefix := netip.PrefixFrom(addr, addr.BitLen())
 		if err == nil && network {
 			var whole netip.Prefix
-			if whole, err = netip.ParsePrefix(text); whole.Masked() == whole { // 10.0.0.5/24 is one address
+			if whole, err = netip.ParsePrefix(text); whole.Masked() == whole { // 10.0.0.5/24 means a single address
 				prefix = whole
 			}
 		}
@@ -71,15 +73,16 @@ func (r Rules) prefixes() (list []netip.Prefix, err error) {
 	return list, nil
 }
 
-// Begin readies a tap that nobody has open for a user's QEMU.
+// PrepareTap makes user the owner of a tap, so that QEMU can open it, and applies the rules. The
+// tap must not be open.
 func (r Rules) Begin(tap string, user int) error {
 	if !ours.MatchString(tap) {
 		link, err := netlink.LinkByName(tap)
 		if err != nil || !owned(link) {
-			return err // anybody may open it
+			return err // a tap without an owner can be opened by anyone
 		}
 	}
-	// In a container there may be no such user, and no jail.
+	// Ignore EINVAL: in a container the user may not exist, and QEMU then runs without a sandbox.
 	if err := holding(tap, func(fd int) error { return unix.IoctlSetInt(fd, unix.TUNSETOWNER, user) }); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("give tap %s to QEMU: %w", tap, err)
 	}
@@ -89,7 +92,7 @@ func (r Rules) Begin(tap string, user int) error {
 	return r.Apply(tap)
 }
 
-// Apply has the rules hold in place of those that did.
+// Apply installs the rules on a tap, replacing any previous rules.
 func (r Rules) Apply(tap string) error {
 	link, err := netlink.LinkByName(tap)
 	mac, wrong := net.ParseMAC(r.MAC)
@@ -106,7 +109,8 @@ func (r Rules) Apply(tap string) error {
 	return nil
 }
 
-// Enter has the bridge pass the card's VLAN at its tap. A bridge forgets that when the tap leaves it.
+// AddBridgeVLAN adds the NIC's VLAN to the tap's bridge port. The bridge drops this setting when
+// the tap is detached.
 func (r Rules) Enter(tap string) error {
 	if r.VLAN == 0 {
 		return nil
@@ -116,7 +120,7 @@ func (r Rules) Enter(tap string) error {
 		err = netlink.BridgeVlanAdd(link, uint16(r.VLAN), false, false, false, true)
 	}
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		return nil // no bridge of this kernel looks at tags
+		return nil // this kernel has no bridge VLAN filtering
 	}
 	return err
 }
@@ -127,7 +131,7 @@ func hooks(link netlink.Link) error {
 	})
 }
 
-// hang has a program judge all that a link receives, or sends.
+// attachProgram attaches an eBPF program to the ingress or egress hook of a link.
 func hang(link netlink.Link, hook uint32, code asm.Instructions) error {
 	return hangAt(link, hook, 1, code)
 }
@@ -147,10 +151,11 @@ func hangAt(link netlink.Link, hook uint32, place uint16, code asm.Instructions)
 	})
 }
 
-// CanFilter says whether this host lets rules be made.
+// CanFilter reports whether this host can load the eBPF programs that enforce Rules.
 func CanFilter() bool { return ProbeFilter() == nil }
 
-// ProbeFilter returns why this host cannot load the eBPF program of a filter, or nil.
+// ProbeFilter returns the reason why this host cannot load a filter's eBPF program, or nil if it
+// can.
 func ProbeFilter() error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: verdict(pass)})
 	if err != nil {
@@ -159,7 +164,8 @@ func ProbeFilter() error {
 	return program.Close()
 }
 
-// owned says whether only one user may open a tap.
+// hasOwner reports whether a tap is restricted to one user. It returns true if the owner cannot be
+// read.
 func owned(link netlink.Link) bool {
 	owner, err := os.ReadFile("/sys/class/net/" + link.Attrs().Name + "/owner")
 	return err != nil || strings.TrimSpace(string(owner)) != "-1"

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// networkFrame is one that a guest sends, with these bytes at these places.
+// guestFrame builds a frame as sent by a guest, with the given bytes at the given offsets.
 func networkFrame(source string, kind uint16, at map[int][]byte) []byte {
 	f := make([]byte, 100)
 	mac, _ := net.ParseMAC(source)
@@ -23,7 +23,7 @@ func networkFrame(source string, kind uint16, at map[int][]byte) []byte {
 	return f
 }
 
-// TestWhatACardMaySend has the kernel judge frames by the program of the rules.
+// The generated eBPF program, run by the kernel, passes exactly the frames that the rules allow.
 func TestWhatACardMaySend(t *testing.T) {
 	const other = "52:54:00:12:34:57"
 	own, _ := net.ParseMAC(testMAC)

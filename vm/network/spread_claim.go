@@ -6,43 +6,43 @@ import (
 )
 
 const (
-	silences    = 3  // rounds in a row, after which the address is nobody's
-	loud        = 6  // rounds in which the network is told where the address is
-	spreadAgain = 30 // rounds after which it is told anew
+	silences    = 3  // consecutive unanswered rounds before the VIP is claimed
+	loud        = 6  // rounds in each burst of gratuitous ARP
+	spreadAgain = 30 // rounds from one burst to the next
 )
 
-// maker begins the MAC addresses of services.
+// serviceMACPrefix is the prefix of the MAC addresses of service namespaces.
 var maker = []byte{0x52, 0x56}
 
 func spreadOurs(mac net.HardwareAddr) bool { return bytes.HasPrefix(mac, maker) }
 
-// heard is what the network said in a round.
+// probeResult is what one round of ARP probing observed.
 type heard struct {
-	holder net.HardwareAddr // another one that has the address
-	rival  net.HardwareAddr // another host that asks for it
-	late   bool             // this process stood still, and may have missed them
+	holder net.HardwareAddr // another machine that holds the VIP
+	rival  net.HardwareAddr // another host that is probing for the VIP
+	late   bool             // this process stalled and may have missed replies
 }
 
-// claim decides whether this host has the address. Of two hosts the lower MAC address goes first.
+// vipClaim decides whether this host holds the VIP. Between two hosts, the lower MAC address wins.
 type claim struct {
 	mac    net.HardwareAddr
 	here   bool
-	silent int  // rounds in which nobody had it
-	told   int  // rounds since clients may have heard of another holder
-	rival  bool // one was heard in the last round
+	silent int  // consecutive rounds without a holder
+	told   int  // rounds since clients may have learned another holder
+	rival  bool // a rival was seen in the last round
 }
 
 func (c *claim) step(h heard) {
 	first := func(other net.HardwareAddr) bool { return other != nil && bytes.Compare(other, c.mac) < 0 }
 	if c.told++; !c.here || h.holder != nil || h.rival != nil && !c.rival {
-		c.told = 0 // one that is heard again may have had it where it was
+		c.told = 0 // a rival that reappears may have held the VIP while partitioned
 	}
 	c.rival = h.rival != nil
 	switch {
 	case h.holder != nil:
 		c.silent, c.here = 0, c.here && spreadOurs(h.holder) && !first(h.holder)
 	case first(h.rival):
-		c.silent = 0 // it is about to take it
+		c.silent = 0 // the rival is about to claim it
 	case !h.late:
 		c.silent++
 		c.here = c.here || c.silent >= silences

@@ -7,7 +7,7 @@ import (
 
 var low, high = net.HardwareAddr{0x52, 0x56, 0, 0, 0, 1}, net.HardwareAddr{0x52, 0x56, 0, 0, 0, 2}
 
-// says is what the other host hears of one.
+// asSeenByPeer returns what the other host observes of this claim in one round.
 func (c claim) says() heard {
 	if c.here {
 		return heard{rival: c.mac, holder: c.mac}
@@ -15,14 +15,14 @@ func (c claim) says() heard {
 	return heard{rival: c.mac}
 }
 
-// together is a round in which each hears the other as it was before.
+// stepBoth runs one round in which each host observes the other's previous state.
 func together(a, b *claim) {
 	fromA, fromB := a.says(), b.says()
 	a.step(fromB)
 	b.step(fromA)
 }
 
-// TestOneTakesIt, however long one host is there before the other.
+// Exactly one host claims the VIP, whatever head start either has.
 func TestOneTakesIt(t *testing.T) {
 	for _, macs := range [][2]net.HardwareAddr{{low, high}, {high, low}} {
 		for ahead := range 2 * silences {
@@ -43,7 +43,7 @@ func TestOneTakesIt(t *testing.T) {
 	}
 }
 
-// TestCableIsBack: of two that have it one gives way at once, and the other tells the network.
+// When a partition heals, one of the two holders yields at once and the other announces the VIP.
 func TestCableIsBack(t *testing.T) {
 	a, b := claim{mac: low}, claim{mac: high}
 	for range silences + loud {

@@ -13,19 +13,21 @@ import (
 )
 
 const (
-	round     = time.Second / 2 // from one question to the next
-	failures  = 3               // in a row, after which an instance is down
-	checkTime = time.Second     // that it has to answer
+	round     = time.Second / 2 // length of one ARP probe round
+	failures  = 3               // consecutive failed checks that mark an instance down
+	checkTime = time.Second     // for one health check
 )
 
-// State is how a service is on this host.
+// ServiceState is the state of a service on this host. Here is true if this host holds the VIP.
 type State struct {
 	Here    bool
 	Healthy []string
 	Problem string
 }
 
-// Keep takes part in a service, which may change, until ctx ends. Connections live on as long as its Place stays.
+// RunService competes for a service's VIP and balances its connections until ctx is done. It calls
+// service each round for the current configuration and passes the resulting state to report.
+// Established connections survive any change that leaves the VIP settings the same.
 func Keep(ctx context.Context, node string, service func() *Service, tell func(State)) {
 	for ctx.Err() == nil {
 		if err := keep(ctx, node, service, tell); err != nil {
@@ -83,7 +85,8 @@ func keep(ctx context.Context, node string, service func() *Service, tell func(S
 	return nil
 }
 
-// check asks all instances. One that has never answered gets no connections, and is down when another would be.
+// checkHealth checks all instances. An instance that has never answered gets no connections, but is
+// reported down only after the usual number of failures.
 func (s *space) check(ctx context.Context, service *Service, failed map[netip.AddrPort]int) (healthy []netip.AddrPort, down []string) {
 	ctx, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
@@ -91,7 +94,7 @@ func (s *space) check(ctx context.Context, service *Service, failed map[netip.Ad
 	var all sync.WaitGroup
 	for i, one := range service.Instances {
 		path := service.Check
-		if one.Port() != service.Instances[0].Port() { // the others may speak TLS
+		if one.Port() != service.Instances[0].Port() { // the other ports may use TLS
 			path = ""
 		}
 		all.Go(func() { good[i] = s.answers(ctx, one, path) })

@@ -9,23 +9,24 @@ import (
 	"strings"
 )
 
-const mostInstances = 32 // counted once for each port
+const mostInstances = 32 // each address and port pair counts as one
 
-// Place is where a service is on the network.
+// VIP is the virtual IP of a service and its attachment to the network.
 type Place struct {
 	Bridge  string
 	Address netip.Prefix
-	Gateway netip.Addr // not valid: none
+	Gateway netip.Addr // zero if there is no gateway
 }
 
-// Service is what is spread.
+// Service is a virtual IP and the instances across which its TCP connections are balanced.
 type Service struct {
 	Place
 	Instances []netip.AddrPort
-	Check     string // a path of HTTP; empty: a connection is enough
+	Check     string // HTTP path of the health check; if empty, a TCP connect suffices
 }
 
-// Parse reads one as users write it.
+// ParseService validates a service as users specify it. Each address in to becomes one instance per
+// port.
 func Parse(bridge, address, gateway, check string, ports []int, to []string) (s Service, err error) {
 	s.Bridge, s.Check = bridge, check
 	if s.Address, err = netip.ParsePrefix(address); err != nil || !s.Address.Addr().Is4() || !s.Address.Addr().IsGlobalUnicast() || s.Address == s.Address.Masked() {

@@ -21,22 +21,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// space is a service's namespace on this host.
+// serviceNamespace is the network namespace of a service on this host.
 type space struct {
 	Place
 	handle netns.NsHandle
-	port   string // on the bridge
+	port   string // name of the bridge port
 	card   netlink.Link
 	mac    net.HardwareAddr
 	arp    *os.File
-	seen   map[netip.AddrPort]bool // instances that have answered
+	seen   map[netip.AddrPort]bool // instances that have answered at least once
 }
 
-// elsewhere runs f on a thread that it may take to another namespace.
+// onLockedThread runs f on a locked OS thread that f may move to another network namespace, and
+// restores the thread's namespace afterwards.
 func elsewhere(f func() error) error {
 	runtime.LockOSThread()
 	if unix.Gettid() == unix.Getpid() {
-		// The first thread stands for the process in /proc/net. While it is held, a goroutine gets another.
+		// The main thread must not switch, because /proc/net shows its namespace. While it is
+		// locked here, a new goroutine gets another thread.
 		defer runtime.UnlockOSThread()
 		done := make(chan error)
 		go func() { done <- elsewhere(f) }()
@@ -47,7 +49,7 @@ func elsewhere(f func() error) error {
 		defer home.Close()
 		err = f()
 		if lost := netns.Set(home); lost != nil {
-			return lost // the thread ends with its goroutine
+			return lost // stay locked, so the thread exits with its goroutine
 		}
 	}
 	runtime.UnlockOSThread()
@@ -84,7 +86,7 @@ func spreadOpen(node string, place Place) (_ *space, err error) {
 		for name, value := range map[string]string{"ip_forward": "1", "conf/all/send_redirects": "0", "conf/eth0/send_redirects": "0"} {
 			err = cmp.Or(err, os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0))
 		}
-		_ = os.WriteFile("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", []byte("1"), 0) // it may have none
+		_ = os.WriteFile("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", []byte("1"), 0) // the kernel may lack IPv6
 		fd, failed := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 		if failed != nil {
 			return failed
@@ -95,18 +97,19 @@ func spreadOpen(node string, place Place) (_ *space, err error) {
 }
 
 func (s *space) close() {
-	_ = netlink.LinkDel(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: s.port}}) // else it goes with the namespace
+	_ = netlink.LinkDel(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: s.port}}) // on failure, it is removed with the namespace
 	_, _ = s.arp.Close(), s.handle.Close()
 }
 
-// ask asks who has the address, and listens for a round. announce: it says first that it is here.
+// probe sends an ARP probe for the VIP and collects ARP traffic for one round. If announce is set,
+// it also sends a gratuitous ARP.
 func (s *space) ask(announce bool) (h heard, err error) {
 	if port, err := netlink.LinkByName(s.port); err != nil || port.Attrs().MasterIndex == 0 || port.Attrs().Flags&net.FlagUp == 0 {
 		return h, fmt.Errorf("it is off the bridge %s", s.Bridge)
 	}
 	address := s.Address.Addr().AsSlice()
 	request := func(from []byte) {
-		// What a bridge drops is as if nobody answered.
+		// A frame that the bridge drops is treated like an unanswered probe.
 		_, _ = s.arp.Write(slices.Concat(bytes.Repeat([]byte{0xff}, 6), s.mac, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, 1}, s.mac, from, make([]byte, 6), address))
 	}
 	if request(make([]byte, 4)); announce {
@@ -132,7 +135,7 @@ func (s *space) ask(announce bool) (h heard, err error) {
 	return h, err
 }
 
-// hold takes the address, or lets it go.
+// setHeld adds the VIP and its default route to the namespace, or removes the VIP.
 func (s *space) hold(here bool) error {
 	address := &netlink.Addr{IPNet: &net.IPNet{IP: s.Address.Addr().AsSlice(), Mask: net.CIDRMask(s.Address.Bits(), 32)}}
 	return s.inside(func() error {
@@ -146,8 +149,9 @@ func (s *space) hold(here bool) error {
 	})
 }
 
-// route has new connections go to these instances in turn, in one step. They see the service's address
-// as their client's, so that their answers come this way.
+// route atomically replaces the nftables rules, so that new connections go to the instances
+// round-robin. Connections are masqueraded behind the VIP, so that replies return through this
+// namespace.
 func (s *space) route(instances []netip.AddrPort) error {
 	c := &nftables.Conn{}
 	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: "vmctl"})
@@ -155,7 +159,7 @@ func (s *space) route(instances []netip.AddrPort) error {
 	out := c.AddChain(&nftables.Chain{Name: "out", Table: table, Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource})
 	c.FlushTable(table)
 	c.AddRule(&nftables.Rule{Table: table, Chain: out, Exprs: []expr.Any{&expr.Masq{}}})
-	c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{ // it is nobody's router
+	c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{ // do not act as a router
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: s.Address.Addr().AsSlice()},
 		&expr.Verdict{Kind: expr.VerdictDrop},
 	}})
@@ -172,7 +176,7 @@ func (s *space) route(instances []netip.AddrPort) error {
 		}})
 		left[one.Port()]--
 	}
-	if len(instances) == 0 { // a client tries again what is not answered, and gives up what is refused
+	if len(instances) == 0 { // drop, because clients retry on silence but give up on a reset
 		c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{
 			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Register: 1, Data: []byte{unix.IPPROTO_TCP}}, &expr.Verdict{Kind: expr.VerdictDrop},
 		}})

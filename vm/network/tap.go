@@ -14,33 +14,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What can go wrong. Test with errors.Is.
+// Sentinel errors, for use with errors.Is.
 var (
-	// errNoBridge: the host has no bridge of that name.
+	// errNoBridge means that the host has no bridge of that name.
 	errNoBridge = errors.New("no such bridge")
-	// errNoTap: the host has no tap of that name.
+	// errNoTap means that the host has no tap of that name.
 	errNoTap = errors.New("no such tap")
-	// ErrInUse: a running program has the tap open.
+	// ErrTapInUse means that a running process has the tap open.
 	ErrInUse = errors.New("tap is in use")
 )
 
-// BridgeAdvice is what makes a bridge lead to the network.
+// BridgeAdvice tells the user how to give a bridge an uplink.
 const BridgeAdvice = `make the host's network card a port of it, as /usr/share/doc/vmctl/docs/install.md says under "Bridge"`
 
 const prefix = "vmc"
 
 var ours = regexp.MustCompile(`^` + prefix + `[0-9a-f]{8}n[0-9]{1,2}$`)
 
-// TapName names the tap of a guest's i-th card: at most 14 characters, of
-// which the kernel takes 15.
+// TapName returns the tap name for a guest's i-th NIC. It has at most 14 characters; the kernel
+// allows 15.
 func TapName(uuid string, i int) string {
 	return prefix + uuid[:min(8, len(uuid))] + "n" + strconv.Itoa(i)
 }
 
-// Attach makes the tap and joins it to the bridge. guestMAC is the address of
-// the card; the tap takes the same with first byte fe, higher than those of
-// real cards, so that the bridge keeps the address of a NIC. QEMU must open the tap
-// with more than one queue exactly if queues is more than one.
+// AttachTap creates a tap and attaches it to the bridge. guestMAC is the NIC's address. The tap
+// gets the same address with the first byte set to fe, which is higher than any physical NIC's, so
+// that the bridge does not adopt it. QEMU must open the tap as multiqueue if and only if queues is
+// greater than one.
 func Attach(tap, bridge, guestMAC string, queues int) (err error) {
 	defer func() {
 		if err != nil {
@@ -77,11 +77,11 @@ func Attach(tap, bridge, guestMAC string, queues int) (err error) {
 	return join(tap, master, mac)
 }
 
-// keepAddress pins the address of a bridge that would take its first tap's: one
-// without ports, or whose ports all have higher addresses. Guests remember the one
-// they knew; and the tap of a guest has the same address on both hosts, where each
-// bridge keeps what is for its own ports to itself: a bridge with that address
-// could not be reached from the other host.
+// pinBridgeMAC fixes the MAC address of a bridge that would otherwise adopt the tap's: a bridge
+// without ports, or whose ports all have higher addresses. Guests have cached the old address.
+// Also, a guest's tap has the same address on both hosts, and a bridge does not forward frames
+// addressed to its own ports, so a bridge with that address would be unreachable from the other
+// host.
 func keepAddress(bridge netlink.Link, tap net.HardwareAddr) error {
 	links, err := whole(netlink.LinkList)
 	if err != nil {
@@ -98,11 +98,11 @@ func keepAddress(bridge netlink.Link, tap net.HardwareAddr) error {
 	return nil
 }
 
-// listTries is how often the kernel is asked for a list that changes all the time.
+// maxDumpAttempts limits the retries of a netlink dump that keeps being interrupted.
 const listTries = 20
 
-// whole is a list of the kernel's, asked for again if something came or went while the kernel
-// made it: then it may lack others, too. The last one is better than none.
+// retryDump repeats a netlink dump that a concurrent change interrupted, since such a dump may also
+// omit unrelated entries. After maxDumpAttempts it returns the last result without an error.
 func whole[T any](list func() ([]T, error)) (all []T, err error) {
 	for range listTries {
 		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
@@ -140,10 +140,10 @@ func enslave(link, master netlink.Link) error {
 	return nil
 }
 
-// Rejoin puts a tap made by Attach on its bridge again if it is on none, and says
-// whether it did: a bridge that is made anew, as by a restart of the host's network, has
-// lost its ports. The tap stays up or down. One that is gone, or that somebody put on
-// another bridge, is left alone.
+// ReattachTap puts a tap created by AttachTap back on its bridge if it is on none, and reports
+// whether it did. A bridge loses its ports when it is recreated, as in a restart of the host's
+// network. The tap's link state is unchanged. A tap that is gone or on another bridge is left
+// alone.
 func Rejoin(tap, bridge string) (joined bool, err error) {
 	if !ours.MatchString(tap) {
 		return false, fmt.Errorf("put tap %s on bridge %s again: not a name given by this program", tap, bridge)
@@ -168,23 +168,23 @@ func Rejoin(tap, bridge string) (joined bool, err error) {
 	return err == nil, nil
 }
 
-// Link is how a tap takes part in its bridge.
+// LinkState is the state of a tap as a bridge port.
 type Link int
 
-// Values of Link.
+// Values of LinkState.
 const (
 	Down  Link = iota
-	Ready      // as Up for the bridge, but what is for the guest is dropped
+	Ready      // up for the bridge, but frames for the guest are dropped
 	Up
 )
 
-// queue is how many packets wait until a tap's program reads them: the kernel's default.
+// tapQueueLen is the number of packets queued for the tap's reader. It is the kernel's default.
 const queue = 1000
 
-// SetLink changes the link of a tap made by Attach. One that is Down or Ready queues
-// nothing for a program that does not read yet. A bridge with a spanning tree, as netplan
-// and NetworkManager make them, forwards nothing from a port in its first 30 seconds up:
-// those of a Ready one are over when the guest comes.
+// SetLink sets the state of a tap created by AttachTap. In LinkDown and LinkReady the tap queues
+// nothing for a process that is not reading yet. A bridge with STP, the default of netplan and
+// NetworkManager, blocks a port for its first 30 seconds up; LinkReady lets that time pass before
+// the guest arrives.
 func SetLink(tap string, to Link) error {
 	if !ours.MatchString(tap) {
 		return fmt.Errorf("set link of tap %s: not a name given by this program", tap)
@@ -206,7 +206,7 @@ func SetLink(tap string, to Link) error {
 	return nil
 }
 
-// Remove deletes a tap made by Attach. One that is gone is no error.
+// RemoveTap deletes a tap created by AttachTap, and its IFB device. A missing tap is not an error.
 func Remove(tap string) error {
 	if !ours.MatchString(tap) {
 		return fmt.Errorf("remove tap %s: not a name given by this program", tap)
@@ -227,7 +227,7 @@ func Remove(tap string) error {
 	return nil
 }
 
-// CheckTap says whether the host has a tap, made by its administrator.
+// CheckTap returns an error unless the host has the named tap, which its administrator creates.
 func CheckTap(name string) error {
 	link, err := netlink.LinkByName(name)
 	if missing(err) {
@@ -242,10 +242,10 @@ func CheckTap(name string) error {
 	return nil
 }
 
-// CheckBridge says whether the host has a bridge.
+// CheckBridge returns an error unless the host has the named bridge.
 func CheckBridge(name string) error {
 	if isPrivate(name) {
-		return nil // it is made when it is needed
+		return nil // created on demand
 	}
 	_, err := findBridge(name)
 	return err
@@ -273,7 +273,7 @@ func missing(err error) bool {
 	return errors.As(err, &notFound) || errors.Is(err, unix.ENODEV)
 }
 
-// remake makes the tap, after removing one that nobody has open.
+// recreateTap creates a persistent tap, replacing an existing one unless that is in use.
 func remake(name string, multiqueue bool) error {
 	if _, err := netlink.LinkByName(name); err == nil {
 		if err := holding(name, func(int) error { return nil }); err != nil {
@@ -290,7 +290,8 @@ func remake(name string, multiqueue bool) error {
 	})
 }
 
-// holding opens an existing tap for the time of do. It returns ErrInUse if a program has the tap open.
+// withExistingTap opens an existing tap while do runs. It returns ErrTapInUse if a process has the
+// tap open.
 func holding(name string, do func(fd int) error) error {
 	link, err := netlink.LinkByName(name)
 	if err != nil {
@@ -298,16 +299,16 @@ func holding(name string, do func(fd int) error) error {
 	}
 	tap, _ := link.(*netlink.Tuntap)
 	multiqueue := tap != nil && tap.Flags&netlink.TUNTAP_MULTI_QUEUE != 0
-	if multiqueue && tap.Queues+tap.DisabledQueues > 0 { // the kernel would add one more queue
+	if multiqueue && tap.Queues+tap.DisabledQueues > 0 { // opening would succeed and add a queue
 		return ErrInUse
 	}
 	return open(name, multiqueue, do)
 }
 
-// open opens a tap for the time of do, and creates it if need be. The header is what virtio-net
+// withTap opens a tap, creating it if necessary, while do runs. IFF_VNET_HDR is what virtio-net
 // needs for checksum and segmentation offload.
 func open(name string, multiqueue bool, do func(fd int) error) error {
-	// A process that is started meanwhile would have the tap for a moment longer.
+	// A child forked meanwhile would hold the tap open until it execs.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)

@@ -22,8 +22,8 @@ const (
 	testMAC  = "52:54:00:12:34:56"
 )
 
-// ownNetwork gives the test a network namespace with a bridge br0. The thread
-// is never unlocked, so it ends with the test and takes the namespace along.
+// enterNewNetns moves the test into a new network namespace with a bridge br0. The thread is never
+// unlocked, so it exits with the test and the namespace is destroyed.
 func ownNetwork(t *testing.T) {
 	t.Helper()
 	runtime.LockOSThread()
@@ -57,7 +57,7 @@ func TestAttachAndRemove(t *testing.T) {
 	ownNetwork(t)
 	tap := TapName(testUUID, 0)
 	bridgeMAC := mustLink(t, "br0").Attrs().HardwareAddr.String()
-	for range 2 { // the second time over what is left of the first
+	for range 2 { // the second pass replaces a leftover tap
 		if err := Attach(tap, "br0", testMAC, 1); err != nil {
 			t.Fatal(err)
 		}
@@ -92,16 +92,16 @@ func TestAttachAndRemove(t *testing.T) {
 	}
 }
 
-// TestAttachBesideOthers: the kernel says so when links come or go while it lists them, as
-// those of containers do all the time, and taps when many guests start at once.
+// AttachTap and BridgesWithUplink succeed while other links come and go and interrupt netlink
+// dumps, as happens with containers or when many guests start at once.
 func TestAttachBesideOthers(t *testing.T) {
 	ownNetwork(t)
-	for i := range 60 { // more than the kernel tells at once
+	for i := range 60 { // more than fit in one netlink reply
 		if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: fmt.Sprint("other", i)}}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	here, err := netlink.NewHandle(unix.NETLINK_ROUTE) // whatever thread uses it
+	here, err := netlink.NewHandle(unix.NETLINK_ROUTE) // stays in this namespace on any thread
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +129,7 @@ func TestAttachBesideOthers(t *testing.T) {
 	}
 }
 
-// A restart of the host's network makes the bridge anew: its taps are on none then.
+// A tap is reattached after a restart of the host's network has recreated its bridge.
 func TestRejoin(t *testing.T) {
 	for name, link := range map[string]Link{"down": Down, "waits for a guest": Ready} {
 		t.Run(name, func(t *testing.T) { rejoin(t, link) })
@@ -179,8 +179,8 @@ func rejoin(t *testing.T, link Link) {
 	}
 }
 
-// Of two hosts each has a bridge with the tap of the same guest: neither bridge may
-// take the tap's address, whatever the addresses of its other ports are.
+// Both hosts have a tap with the same MAC address for a guest, so a bridge must not adopt that
+// address, whatever the addresses of its other ports.
 func TestBridgeKeepsItsAddress(t *testing.T) {
 	ownNetwork(t)
 	port := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0", HardwareAddr: net.HardwareAddr{0xfe, 0xff, 0xff, 0, 0, 1}}, PeerName: "far0"}
@@ -200,7 +200,7 @@ func TestAttachFails(t *testing.T) {
 	ownNetwork(t)
 	dummy := &netlink.Dummy{LinkAttrs: netlink.LinkAttrs{Name: "dummy0"}}
 	if err := netlink.LinkAdd(dummy); err != nil {
-		// Not every kernel has it; any other interface will do.
+		// Not every kernel has the dummy driver; any other interface will do.
 		dummy.Name = "lo"
 	}
 	tap := TapName(testUUID, 0)
@@ -238,7 +238,7 @@ func TestAttachFails(t *testing.T) {
 	}
 }
 
-// QEMU opens the tap by its name; while it does, nobody else gets it.
+// QEMU can open the tap by name, and AttachTap fails with ErrTapInUse while QEMU has it open.
 func TestQEMUOpensTap(t *testing.T) {
 	ownNetwork(t)
 	tap := TapName(testUUID, 1)
@@ -249,7 +249,7 @@ func TestQEMUOpensTap(t *testing.T) {
 		"-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
 		"-netdev", "tap,id=n0,ifname="+tap+",script=,downscript=,vhost=off", "-device", "virtio-net-pci,netdev=n0,romfile=")
 	qemu.Stderr = os.Stderr
-	if err := qemu.Start(); err != nil { // in this thread's namespace
+	if err := qemu.Start(); err != nil { // inherits this thread's namespace
 		t.Fatal(err)
 	}
 	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {

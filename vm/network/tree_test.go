@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ip runs in the test's own network.
+// ip runs ip(8) in the test's network namespace.
 func ip(t *testing.T, args string) string {
 	t.Helper()
 	out, err := exec.Command("ip", strings.Fields(args)...).CombinedOutput()
@@ -21,9 +21,8 @@ func ip(t *testing.T, args string) string {
 	return string(out)
 }
 
-// TestReadyOnSpanningTree: a bridge with a spanning tree, as netplan and NetworkManager make
-// them, forwards nothing from a new port for twice its delay. The card of a guest that is
-// taken over has waited that long already, and the guest gets nothing old.
+// A bridge with STP blocks a new port for twice its forward delay. A tap in LinkReady has already
+// passed that delay at failover, and delivers no stale frames to the guest.
 func TestReadyOnSpanningTree(t *testing.T) {
 	ownNetwork(t)
 	ip(t, "link add tree0 type bridge stp_state 1 forward_delay 200")
