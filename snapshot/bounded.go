@@ -2,8 +2,9 @@ package snapshot
 
 import "fmt"
 
-// Bounded is a target of so many bytes. A snapshot may come from anywhere, and say less of its
-// content than that has: a few blocks can fill any disk.
+// LimitTarget returns a Target that rejects writes beyond size bytes. A snapshot may come from an
+// untrusted source and understate its size, and a few deduplicated blocks can expand to fill any
+// disk.
 func Bounded(to Target, size int64) Target { return bounded{to, size} }
 
 type bounded struct {

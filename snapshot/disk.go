@@ -14,26 +14,27 @@ import (
 	"vmctl/vm"
 )
 
-// Shown is a disk as it was. Without Now and Old the view tells its holes itself, and may be
-// read in any way; see blocks.Exports.
+// DiskView holds the NBD connections to a disk as it was at the time of the capture. Live and Old
+// are only queried for allocation. If they are nil, View reports its own holes and accepts reads of
+// any size and alignment; see vm.ViewExports.
 type Shown struct{ View, Now, Old *nbd.Client }
 
-// Close ends the connections.
+// Close closes the connections.
 func (s Shown) Close() (err error) {
 	for _, client := range []*nbd.Client{s.View, s.Now, s.Old} {
 		if client == nil {
 			continue
 		}
-		if failed := client.Close(); !errors.Is(failed, net.ErrClosed) { // the server may be faster
+		if failed := client.Close(); !errors.Is(failed, net.ErrClosed) { // the server may have closed first
 			err = errors.Join(err, failed)
 		}
 	}
 	return err
 }
 
-// Marked are the parts of a disk that are marked in a bitmap which a client was dialled for.
+// DirtyExtents returns the extents that are set in the dirty bitmap for which client was dialled.
 func Marked(client *nbd.Client) (repository.Extents, error) {
-	marked := repository.Extents{} // nil would say that nothing is known
+	marked := repository.Extents{} // nil would mean "unknown"
 	for from := int64(0); from < client.Size(); {
 		run, err := data(client, from)
 		if err != nil {
@@ -47,18 +48,18 @@ func Marked(client *nbd.Client) (repository.Extents, error) {
 	return marked, nil
 }
 
-// tries bounds how often a disk is opened anew without a byte read in between.
+// maxReopens limits how often a disk is reopened without a successful request in between.
 const tries = 5
 
-// shownDisk is one as the repository reads it. Who protects the guest may have QEMU end what
-// shows it: then it is opened anew.
+// viewSource adapts a DiskView to repository.Source. Replication may stop QEMU's NBD server at any
+// time, so viewSource reopens the view after a failure.
 type shownDisk struct {
 	ctx  context.Context
 	open func(context.Context) (Shown, error)
 
 	mu     sync.Mutex
-	shown  Shown // zero: not open
-	failed int   // opened anew since the last success
+	shown  Shown // zero while closed
+	failed int   // failures since the last success
 }
 
 func (d *shownDisk) get() (Shown, error) {
@@ -72,7 +73,7 @@ func (d *shownDisk) get() (Shown, error) {
 	return d.shown, err
 }
 
-// again says whether to try once more after a failure.
+// shouldRetry closes the failed view and reports, after a backoff, whether to try again.
 func (d *shownDisk) again(shown Shown) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -122,7 +123,7 @@ func (d *shownDisk) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, err
 }
 
-// readPieces reads each piece of a view by itself, all at once.
+// readPieces reads p from a view with one concurrent request per vm.ViewReadSize piece.
 func readPieces(view *nbd.Client, p []byte, off int64) error {
 	results := make(chan error, len(p)/vm.ViewPiece+2)
 	count := 0
@@ -165,16 +166,16 @@ const (
 	holeWindow  = 4<<30 - 2<<20
 )
 
-// dataInEither returns the first run at or after from that may be other than zero in now or in old,
-// or the zero Extent. It searches both window by window: old is mostly empty, and searching it to
-// its end for every run of now would cost the number of runs times the disk's size.
+// dataInEither returns the first run at or after from that may be non-zero in live or in old, or
+// the zero Extent. It searches both window by window: old is mostly empty, and searching old to its
+// end for every run of live would cost the number of runs times the disk size.
 func dataInEither(now, old *nbd.Client, from int64) (repository.Extent, error) {
 	for end := from + firstWindow; from < max(now.Size(), old.Size()); from, end = end, end+holeWindow {
 		run, err := dataBefore(now, from, end)
 		if err != nil {
 			return run, err
 		}
-		// What the guest overwrites with zeroes between the two queries is in old by then.
+		// Query old second: data that the guest zeroes between the two queries is in old by then.
 		earlier, err := dataBefore(old, from, end)
 		if earlier.End != 0 && (run.End == 0 || earlier.Start < run.Start) {
 			run = earlier
@@ -186,8 +187,8 @@ func dataInEither(now, old *nbd.Client, from int64) (repository.Extent, error) {
 	return repository.Extent{}, nil
 }
 
-// data returns the first run at or after from that may be other than zero, or the zero Extent if
-// there is none.
+// nextData returns the first run at or after from that may be non-zero, or the zero Extent if there
+// is none.
 func data(client *nbd.Client, from int64) (run repository.Extent, err error) {
 	for end := from + firstWindow; from < client.Size() && run.End == 0 && err == nil; from, end = end, end+holeWindow {
 		run, err = dataBefore(client, from, end)
@@ -195,7 +196,7 @@ func data(client *nbd.Client, from int64) (run repository.Extent, err error) {
 	return run, err
 }
 
-// dataBefore is data for one window, which ends before end.
+// dataBefore is nextData restricted to the window [from, end).
 func dataBefore(client *nbd.Client, from, end int64) (run repository.Extent, err error) {
 	end = min(end, client.Size())
 	for at := from; at < end; {
@@ -217,7 +218,7 @@ func dataBefore(client *nbd.Client, from, end int64) (run repository.Extent, err
 			}
 			at += e.Length
 		}
-		if run.End != 0 { // the rest is the next run
+		if run.End != 0 { // the next call returns the rest
 			break
 		}
 	}

@@ -1,11 +1,11 @@
-// Package snapshot is what users keep of a guest: its memory, devices and disks of one
-// instant, with all that belongs to it, in a repository of blocks.
+// Package snapshot stores and restores point-in-time captures of a guest (memory, device state,
+// disks and boot files) in a deduplicating block repository.
 //
-// It knows what a snapshot is made of, what it is called and which one it goes back to. It
-// must not know how a guest is stopped or started, or who may do that: it gets sources to
-// read, and files to write.
+// The package defines a snapshot's contents, name and ancestry. It must not know how a guest is
+// stopped or started, or who may do so: callers pass in the sources to read and the files to write.
 //
 // Invariants:
-//   - a snapshot depends on no other one: any can be removed;
-//   - it has all that a bare host needs to start the guest: spec, disks, boot files.
+//   - No snapshot depends on another, so any snapshot can be removed.
+//   - A snapshot contains everything that a bare host needs to start the guest: spec, disks and
+//     boot files.
 package snapshot

@@ -9,7 +9,7 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// Holes are the larger parts of a disk that have only zeroes. To find them takes a few reads.
+// Holes returns the large all-zero ranges of a snapshot's disk. It needs only a few reads.
 func (s *Shelf) Holes(ctx context.Context, key, disk string) (repository.Extents, error) {
 	stream, err := s.repository.OpenStream(ctx, key, diskPart+disk)
 	if err != nil {
@@ -28,7 +28,8 @@ func (s *Shelf) DataSize(ctx context.Context, key, disk string) (int64, error) {
 	return bytes, err
 }
 
-// scannedSource is a source whose runs of data are known, so the source is not searched again.
+// scannedSource is a source with a cached list of data runs, so that the source is not searched
+// twice.
 type scannedSource struct {
 	io.ReaderAt
 	runs repository.Extents
@@ -43,7 +44,7 @@ func (s scannedSource) Data(from int64) (repository.Extent, error) {
 	return repository.Extent{Start: max(from, s.runs[i].Start), End: s.runs[i].End}, nil
 }
 
-// scan finds all runs of data in a source that does not change, and returns their total length.
+// scan finds all data runs of an unchanging source and returns their total length.
 func scan(source repository.Source) (scanned scannedSource, bytes int64, err error) {
 	scanned.ReaderAt = source
 	for at := int64(0); ; {

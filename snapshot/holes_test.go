@@ -38,7 +38,7 @@ func dialExport(t *testing.T, export nbd.Export) *nbd.Client {
 	return client
 }
 
-// allocated is an export of 64 GiB that only reports where it has data, and counts the queries.
+// allocated is a 64 GiB export that only reports where it has data, and counts the queries.
 type allocated struct {
 	nbd.Device
 	runs    repository.Extents
@@ -57,8 +57,8 @@ func (a *allocated) Data(from int64) (start, end int64, err error) {
 	return 0, 0, io.EOF
 }
 
-// TestOverwrittenBlocksAreSearchedOnce finds the data of a running guest's disk without searching
-// the whole image of overwritten blocks again for every run.
+// TestOverwrittenBlocksAreSearchedOnce checks that finding the data of a running guest's disk does
+// not rescan the whole image of overwritten blocks for every run.
 func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
 	now, old := &allocated{}, &allocated{runs: repository.Extents{{Start: 60<<30 + 8192, End: 60<<30 + 12288}}}
 	for i := range int64(32) {
@@ -97,8 +97,8 @@ func TestLoanReportsHoles(t *testing.T) {
 	}
 }
 
-// TestQEMUAnswersLongQueries finds data and dirty clusters behind holes that take several of the
-// longest block status requests.
+// TestQEMUAnswersLongQueries checks that data and dirty clusters are found behind holes that span
+// several block status requests of the maximum length.
 func TestQEMUAnswersLongQueries(t *testing.T) {
 	dir := t.TempDir()
 	image := filepath.Join(dir, "disk.qcow2")
@@ -120,7 +120,7 @@ func TestQEMUAnswersLongQueries(t *testing.T) {
 		"dirty": func(socket string) (*nbd.Client, error) { return nbd.DialBitmap(t.Context(), socket, "", "dirty") },
 	} {
 		socket := filepath.Join(dir, name)
-		run("qemu-nbd", "--fork", "--read-only", "--bitmap=dirty", "--socket="+socket, image) // it ends with its client
+		run("qemu-nbd", "--fork", "--read-only", "--bitmap=dirty", "--socket="+socket, image) // exits with its client
 		client, err := dial(socket)
 		if err != nil {
 			t.Fatal(err)

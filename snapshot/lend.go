@@ -12,33 +12,36 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// Loan is a disk of a snapshot that a guest reads while it runs. It is served by package nbd.
+// DiskExport is an nbd.Device that serves a snapshot's disk to a running guest, for instant
+// restore.
 //
-// No read fails: a guest would take that for a broken disk. It waits until the snapshot can be
-// read again, and when the agent ends it is left without an answer, for the next one.
+// Reads never fail, because the guest would take an error for a broken disk. A read blocks until
+// the snapshot is readable again. If the agent exits first, the request stays unanswered for the
+// next agent to serve.
 type Loan struct {
 	Disk Disk
-	Key  string // of the snapshot
-	// Shelf gives the place that has it. It is asked again after each failure.
+	Key  string // the snapshot's key in its store
+	// OpenStore returns the store that holds the snapshot. It is called again after each failure.
 	Shelf func(context.Context) (*Shelf, error)
-	// Waits is told why reads wait, if one has for long, and of the end of that: nil.
+	// OnStall is called with the cause once a read has waited for stallThreshold, and with nil when
+	// no read is stalled any more.
 	Waits func(why error)
 
 	life context.Context
 
 	mu     sync.Mutex
-	stream *repository.Stream // nil: to be opened
-	long   int                // reads that have waited for long
-	failed error              // the last failure
+	stream *repository.Stream // nil until opened
+	long   int                // number of stalled reads
+	failed error              // the most recent failure
 }
 
 const (
-	// longWait is when somebody has to hear that a read waits.
+	// stallThreshold is how long a read waits before OnStall is called.
 	longWait = 10 * time.Second
-	// retryRead is the time between two tries.
+	// readRetryInterval is the delay between two attempts to read.
 	retryRead = time.Second
-	// readBound is how long a place has to answer at first. It is doubled each time that it was too
-	// short, up to readMost: a line may be that slow.
+	// initialReadTimeout is the timeout of a first attempt. The timeout doubles each time it
+	// expires, up to maxReadTimeout, because the link to the backend may be that slow.
 	readBound = time.Minute
 	readMost  = 16 * time.Minute
 )
@@ -47,7 +50,7 @@ var _ nbd.Sparse = (*Loan)(nil)
 
 var errSilent = errors.New("it does not answer")
 
-// Lend makes the disk one to be served until ctx ends.
+// NBDExport returns the disk as a read-only export that can be served until ctx is done.
 func (l *Loan) Lend(ctx context.Context) nbd.Export {
 	l.life, l.failed = ctx, errSilent
 	return nbd.Export{Device: l, ReadOnly: true}
@@ -60,7 +63,7 @@ func (l *Loan) Size() int64 { return l.Disk.Size }
 func (l *Loan) ReadAt(p []byte, off int64) (int, error) {
 	err := l.retry(func(stream *repository.Stream) error {
 		n, err := stream.ReadAt(p, off)
-		if errors.Is(err, io.EOF) { // what is behind the end is empty
+		if errors.Is(err, io.EOF) { // reads past the end return zeroes
 			clear(p[n:])
 			return nil
 		}
@@ -72,7 +75,7 @@ func (l *Loan) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-// Data implements nbd.Sparse. It waits for the snapshot as a read does.
+// Data implements nbd.Sparse. Like ReadAt, it blocks until the snapshot is readable.
 func (l *Loan) Data(from int64) (start, end int64, err error) {
 	var run repository.Extent
 	err = l.retry(func(stream *repository.Stream) (err error) {
@@ -87,9 +90,10 @@ func (l *Loan) Data(from int64) (start, end int64, err error) {
 	return run.Start, run.End, err
 }
 
-// retry calls read until it succeeds. It returns nbd.ErrHangup if the loan ends first.
+// retry calls read until it succeeds. It returns nbd.ErrHangup if the export's context is done
+// first.
 func (l *Loan) retry(read func(*repository.Stream) error) error {
-	answered, counted := false, false // under l.mu
+	answered, counted := false, false // guarded by l.mu
 	long := time.AfterFunc(longWait, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -146,10 +150,11 @@ func (l *Loan) try(read func(*repository.Stream) error, bound time.Duration) err
 	return read(stream.With(ctx))
 }
 
-// wait counts the reads that have waited for long. It is called with l.mu held.
+// addStalled adjusts the number of stalled reads and calls OnStall when a stall begins or ends. The
+// caller must hold l.mu.
 func (l *Loan) wait(more int) {
 	was := l.long
-	if l.long += more; l.life.Err() != nil { // the next agent goes on
+	if l.long += more; l.life.Err() != nil { // the next agent takes over
 		return
 	}
 	switch {

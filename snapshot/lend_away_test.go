@@ -12,7 +12,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// TestReadAfterALongAbsence: however often a read has failed, the next try has time to succeed, and ends.
+// TestReadAfterLongOutage checks that an attempt to read still has a usable, finite timeout after
+// many failures.
 func TestReadAfterALongAbsence(t *testing.T) {
 	l := &lent{t: t, place: filepath.Join(t.TempDir(), "place")}
 	l.keep()
@@ -25,7 +26,7 @@ func TestReadAfterALongAbsence(t *testing.T) {
 			if tries++; tries < 100 {
 				return nil, repository.ErrAway
 			}
-			if tries == 100 { // a connection that is dead
+			if tries == 100 { // simulate a dead connection
 				<-ctx.Done()
 			}
 			opened, err := repository.Open(ctx, &repository.Directory{Path: l.place}, repository.Options{})

@@ -16,7 +16,7 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// TestReadsFromABucket has a disk read here and there from a sealed bucket, by several at once.
+// TestReadsFromABucket checks concurrent random reads of a disk in an encrypted S3 repository.
 func TestReadsFromABucket(t *testing.T) {
 	store := s3mem.New()
 	server := httptest.NewServer(gofakes3.New(store).Server())

@@ -25,7 +25,7 @@ import (
 
 var lendRandom = seedtest.New()
 
-// lent is a guest whose disk is a snapshot in a place that comes and goes.
+// exportFixture is a snapshot of one disk, served over NBD from a backend that can be taken away.
 type lent struct {
 	t          *testing.T
 	dir, place string
@@ -41,10 +41,10 @@ func (l *lent) must(err error) {
 	}
 }
 
-// empty is a larger part of the disk that has no data.
+// emptyRange is a large range of the disk that has no data.
 var empty = repository.Extent{Start: 16 << 20, End: 32 << 20}
 
-// keep makes a snapshot of a disk that has data here and there.
+// createSnapshot stores a snapshot of a sparse disk.
 func (l *lent) keep() {
 	l.t.Helper()
 	l.content = make([]byte, size)
@@ -74,7 +74,7 @@ func (l *lent) keepIn(r *repository.Repository) {
 	l.key = kept.ID
 }
 
-// serve is an agent that begins. end is its end.
+// serve simulates an agent that starts and serves the disk. l.stop stops the agent.
 func (l *lent) serve() {
 	l.t.Helper()
 	ctx, cancel := context.WithCancel(l.t.Context())
@@ -92,9 +92,10 @@ func (l *lent) serve() {
 	l.end = func() { cancel(); l.must(<-done) }
 }
 
-// TestGuestRunsFromASnapshot has a guest read and write a disk that is still in a place. The
-// place goes away and comes back, and the agent ends and begins anew: every read waits for that,
-// and has the right data. At the end all of the disk is here, with what the guest has written.
+// TestGuestRunsFromASnapshot checks instant restore. QEMU reads and writes a disk that is backed by
+// a snapshot while the backend goes away and returns and the agent restarts. Every read must wait
+// and return the right data, and the local image must end up with the whole disk and the guest's
+// writes.
 func TestGuestRunsFromASnapshot(t *testing.T) {
 	l := &lent{t: t, dir: t.TempDir()}
 	l.place = filepath.Join(l.dir, "place")
@@ -129,7 +130,8 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 			cut = true
 			l.end()
 			l.serve()
-			// The job ends while nobody watches it. Listing the nodes must not crash QEMU then.
+			// The job concludes while nobody is watching. Listing the block nodes must not crash
+			// QEMU then.
 			for jobs := make([]struct{ Status string }, 1); len(jobs) > 0 && jobs[0].Status != "concluded"; {
 				l.must(qemu.Execute(t.Context(), "query-jobs", nil, &jobs))
 			}
@@ -154,8 +156,8 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	t.Logf("told %d times, cut off: %v", told, cut)
 }
 
-// TestReadsWaitForTheirPlace: a read of a place that is away has an answer when that is back, and
-// none when the agent ends. Somebody hears of it if it takes long.
+// TestReadsWaitForBackend checks that a read from an unreachable backend completes when the backend
+// returns, stays unanswered when the agent exits, and is reported if it stalls.
 func TestReadsWaitForTheirPlace(t *testing.T) {
 	l := &lent{t: t, place: filepath.Join(t.TempDir(), "place")}
 	l.keep()

@@ -12,24 +12,26 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Local are the snapshots of this host, in a directory of its agent. They are opened when
-// somebody wants them first.
+// LocalStore is this host's snapshot store, in a directory of the agent. The store is opened on
+// first use.
 type Local struct {
 	dir   string
 	mu    sync.Mutex
 	shelf *Shelf
 }
 
-// NewLocal has them in a directory, which need not be there.
+// NewLocalStore returns the store in dir. The directory need not exist yet.
 func NewLocal(dir string) *Local { return &Local{dir: dir} }
 
-// There says whether there may be any.
+// Exists reports whether the store's directory exists. If it does not, there are no local
+// snapshots.
 func (l *Local) There() bool {
 	_, err := os.Stat(l.dir)
 	return err == nil
 }
 
-// spare is what is left free for guests on the file system of a directory.
+// reservedSpaceAt returns ReservedSpace for the file system that holds dir, or 0 if its size is
+// unknown.
 func spare(dir string) int64 {
 	_, total, err := disk.Space(filepath.Dir(dir))
 	if err != nil {
@@ -38,18 +40,22 @@ func spare(dir string) int64 {
 	return Spare(total)
 }
 
-// Spare is what snapshots leave free of a file system of that size.
+// ReservedSpace returns how many bytes snapshots leave free for guests on a file system of total
+// bytes.
 func Spare(total int64) int64 { return min(total/50, int64(2*vm.GiB)) }
 
-// Place is where they are, for the other node, which may write there as well.
+// Backend returns the store's storage backend, to be served to the peer, which may also write to
+// it.
 func (l *Local) Place() repository.Place {
 	return &repository.Directory{Path: l.dir, Spare: spare(l.dir)}
 }
 
-// localWriter is this host's agent, in its own snapshots. The other node's has no name there.
+// localWriter is the repository.Options.Writer of this host's agent in its own store. The peer
+// writes there without a writer name.
 const localWriter = "local"
 
-// Writer names this host's agent in other places: nobody else has its snapshots.
+// WriterID returns the name under which this host's agent writes to other repositories: the ID of
+// its local repository, which no other host has.
 func (l *Local) Writer(ctx context.Context) (string, error) {
 	shelf, err := l.Shelf(ctx)
 	if err != nil {
@@ -58,7 +64,7 @@ func (l *Local) Writer(ctx context.Context) (string, error) {
 	return shelf.repository.ID(), nil
 }
 
-// Shelf opens them.
+// Open returns the store, and opens or creates its repository on the first call.
 func (l *Local) Shelf(ctx context.Context) (*Shelf, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

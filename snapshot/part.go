@@ -11,7 +11,7 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// Remembers says whether there is a snapshot of a guest that has its memory.
+// HasMemory reports whether the guest's snapshot id exists and includes memory.
 func (s *Shelf) Remembers(ctx context.Context, vm, id string) bool {
 	kept := s.find(ctx, vm, id)
 	if kept == nil {
@@ -21,11 +21,11 @@ func (s *Shelf) Remembers(ctx context.Context, vm, id string) bool {
 	return has
 }
 
-// errTouched: a disk's file is not known to be as it was.
+// errMaybeModified means that a disk's file cannot be shown to be unchanged.
 var errTouched = errors.New("it is not known whether the disk was written to")
 
-// Untouched says, with no parts, that a disk of a guest that is off has not changed since an earlier
-// snapshot.
+// OfflineChanges returns empty extents if a disk of a stopped guest is unchanged since snapshot id,
+// judging by Record.Files. It fails if the disk may have changed.
 func (s *Shelf) Untouched(ctx context.Context, now Record, disk int, id string) (repository.Extents, error) {
 	kept := s.find(ctx, now.VM, id)
 	if kept == nil || now.Files[disk] == "" {
@@ -42,7 +42,8 @@ func (s *Shelf) Untouched(ctx context.Context, now Record, disk int, id string) 
 	return repository.Extents{}, nil
 }
 
-// copied are the parts of a copy of memory that has not all of it; nil: it has.
+// copiedExtents returns the extents that a partial copy of memory contains, or nil if the copy is
+// complete.
 func copied(content *memory.Content) repository.Extents {
 	runs, part := content.Runs()
 	if !part {
@@ -51,7 +52,7 @@ func copied(content *memory.Content) repository.Extents {
 	return Pages(slices.Values(runs))
 }
 
-// Pages are runs of them as the repository has them.
+// PageExtents converts runs of pages to byte extents.
 func Pages(runs iter.Seq[memory.Run]) repository.Extents {
 	extents := repository.Extents{}
 	for run := range runs {
@@ -61,8 +62,8 @@ func Pages(runs iter.Seq[memory.Run]) repository.Extents {
 	return extents
 }
 
-// takeRest has the writer take that of a memory of which only a part was copied from the snapshot
-// that has it. memory.ErrPart if that is gone.
+// setMemoryBase makes the writer take the pages that a partial copy of memory lacks from the base
+// snapshot. It returns memory.ErrNotCopied if the base snapshot is gone.
 func (s *Shelf) takeRest(ctx context.Context, w *repository.Writer, t Taking) error {
 	if t.Memory == nil || t.Since == "" {
 		return nil

@@ -18,7 +18,7 @@ import (
 
 var partRandom = seedtest.New()
 
-// solid is content without holes, which counts what is read of it.
+// denseReader is content without holes that counts the bytes read.
 type solid struct {
 	data []byte
 	read int
@@ -36,13 +36,13 @@ func (s *solid) Data(from int64) (start, end int64, err error) {
 	return from, int64(len(s.data)), nil
 }
 
-// back gives what a snapshot has of something.
+// bufferTarget is a Target in memory.
 type back []byte
 
 func (b back) WriteAt(p []byte, off int64) (int, error) { return copy(b[off:], p), nil }
 
-// TestDiskThatNobodyTouched keeps a guest that is off, again and again: its disk is read only if its
-// file has changed, or nobody can say whether.
+// TestUnchangedDiskIsNotRead checks that a snapshot of a stopped guest reads a disk only if the
+// fingerprint of its file has changed or is unknown.
 func TestDiskThatNobodyTouched(t *testing.T) {
 	shelf, err := NewLocal(filepath.Join(t.TempDir(), "snapshots")).Shelf(t.Context())
 	if err != nil {
@@ -52,7 +52,7 @@ func TestDiskThatNobodyTouched(t *testing.T) {
 	last := ""
 	for i, c := range []struct {
 		stamp   string
-		written bool // since the last one
+		written bool // since the previous snapshot
 		reads   bool
 	}{{"", true, true}, {"a", false, true}, {"a", false, false}, {"b", true, true}, {"b", false, false}, {"", false, true}} {
 		if c.written {
@@ -84,7 +84,8 @@ func TestDiskThatNobodyTouched(t *testing.T) {
 	}
 }
 
-// TestPartWithoutItsRest keeps a part of a memory after the snapshot with the rest is gone.
+// TestPartialMemoryNeedsBase checks that a partial copy of memory cannot be stored once its base
+// snapshot is gone.
 func TestPartWithoutItsRest(t *testing.T) {
 	shelf, err := NewLocal(filepath.Join(t.TempDir(), "snapshots")).Shelf(t.Context())
 	if err != nil {

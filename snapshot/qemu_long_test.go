@@ -23,7 +23,7 @@ import (
 
 var qemuRandom = seedtest.New()
 
-// bench is a QEMU whose guest writes to a disk that is kept.
+// qemuFixture is a QEMU that writes to a disk, and a store for snapshots of the disk.
 type bench struct {
 	t      *testing.T
 	dir    string
@@ -55,7 +55,7 @@ func (b *bench) must(err error) {
 	}
 }
 
-// write has the guest write, or discard, somewhere.
+// write writes, zeroes or discards a random range as the guest would.
 func (b *bench) write() {
 	b.wrote++
 	at, length := qemuRandom.IntN(size>>12)<<12, (1+qemuRandom.IntN(64))<<12
@@ -70,8 +70,8 @@ func (b *bench) write() {
 	}
 }
 
-// open shows the disk as it was. Now and then QEMU's server is gone, as when the guest's
-// protection begins.
+// open opens the disk's point-in-time view. The second call first stops QEMU's NBD server, as the
+// start of replication does.
 func (b *bench) open(ctx context.Context, _ int) (shown Shown, err error) {
 	if b.opened++; b.opened == 2 {
 		b.must(b.qemu.Execute(ctx, "nbd-server-stop", nil, nil))
@@ -99,8 +99,8 @@ func (b *bench) changed(ctx context.Context, _ int, earlier string) (repository.
 	return marked, nil
 }
 
-// TestDiskOfOneInstant keeps a disk again and again while its guest writes to it all the time:
-// each snapshot has it as it was when it was taken, also after another was removed.
+// TestSnapshotIsPointInTime checks that every snapshot of a disk under constant writes holds the
+// content at the time of its capture, even after another snapshot is removed.
 func TestDiskOfOneInstant(t *testing.T) {
 	b := newBench(t)
 	want := map[string][]byte{}
@@ -127,7 +127,7 @@ func TestDiskOfOneInstant(t *testing.T) {
 				}
 			}
 		}()
-		for range 30 { // before anybody reads
+		for range 30 { // let the guest write before the first read
 			time.Sleep(time.Millisecond)
 		}
 		taking := Taking{

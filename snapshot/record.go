@@ -10,62 +10,63 @@ import (
 	"vmctl/vm"
 )
 
-// Record is what is known of a snapshot without reading its content. Fields are added, never
-// renamed.
+// Record is a snapshot's metadata. It is stored as JSON, so fields may be added but never renamed.
 type Record struct {
-	ID          string    `json:"id"`   // its copies elsewhere have the same
-	VM          string    `json:"vm"`   // UUID of the guest
-	Name        string    `json:"name"` // one of the guest's snapshots has it
-	Node        string    `json:"node"` // that took it
-	Time        time.Time `json:"time"` // of the instant
+	ID          string    `json:"id"`   // shared by all copies of the snapshot
+	VM          string    `json:"vm"`   // the guest's UUID
+	Name        string    `json:"name"` // unique among the guest's snapshots
+	Node        string    `json:"node"` // the node that took the snapshot
+	Time        time.Time `json:"time"` // time of the capture
 	Description string    `json:"description,omitempty"`
 	Expires     time.Time `json:"expires,omitzero"`
-	// Before are the snapshots, the nearest first, that the guest went on from: those that
-	// are removed are passed over.
+	// Before lists the IDs of the snapshot's ancestors, nearest first. Parent skips ancestors that
+	// have been removed.
 	Before []string `json:"before,omitempty"`
 
 	Spec     vm.Spec       `json:"spec"`
-	RunState string        `json:"run_state"` // in QEMU's words; stopped: there was no QEMU
+	RunState string        `json:"run_state"` // QEMU's run state; "stopped" without a QEMU
 	Memory   bool          `json:"memory"`
-	Quiesced bool          `json:"quiesced,omitempty"` // its file systems were frozen by the guest's agent
-	Replica  bool          `json:"replica,omitempty"`  // it is of the replica on the node that took it
-	Backup   bool          `json:"backup,omitempty"`   // it was taken for a backup, and is removed when that needs it no more
-	Passing  bool          `json:"passing,omitempty"`  // it is removed in a moment, and copied nowhere
+	Quiesced bool          `json:"quiesced,omitempty"` // the guest agent froze the file systems
+	Replica  bool          `json:"replica,omitempty"`  // taken from the replica on Node
+	Backup   bool          `json:"backup,omitempty"`   // taken for a backup; removed once no longer needed
+	Passing  bool          `json:"passing,omitempty"`  // transient: removed shortly, never copied
 	Pause    time.Duration `json:"pause,omitempty"`
 	QEMU     string        `json:"qemu"` // version
 	Disks    []Disk        `json:"disks,omitempty"`
-	// Files are the states of the disks' files, by disk, if the guest was off: as long as one is
-	// the same, so is its disk. Empty: it is not known.
+	// Files holds a fingerprint of each disk's file if the guest was stopped. A disk is unchanged
+	// as long as its fingerprint is the same. An empty string means unknown.
 	Files []string `json:"files,omitempty"`
-	Bytes int64    `json:"bytes"` // of its content, without what was never written
+	Bytes int64    `json:"bytes"` // size of the content, excluding holes
 }
 
-// Disk is one of a snapshot.
+// Disk describes a disk in a snapshot.
 type Disk struct {
 	Name string `json:"name"`
-	Size int64  `json:"size"` // bytes, as the guest sees it
+	Size int64  `json:"size"` // virtual size in bytes
 }
 
-// Snapshot is a record with what the repository knows of it.
+// Snapshot is a Record together with its details in one repository.
 type Snapshot struct {
 	Record
-	Key    string // in this repository
-	Stored int64  // that it has added to the repository
-	// Provenance is what CopyAsBackup has stored with it; empty for other snapshots and older backups.
+	Key    string // the snapshot's ID in this repository
+	Stored int64  // bytes that the snapshot added to the repository
+	// Provenance is the text that CopyAsBackup stored. It is empty for other snapshots and for
+	// older backups.
 	Provenance string
 }
 
-// mostBefore bounds how far back a snapshot knows where it comes from.
+// maxAncestors limits the length of Record.Before.
 const mostBefore = 64
 
-// From are the snapshots that a guest went on from which goes on from this one.
+// Lineage returns the IDs of s and its ancestors, nearest first. They are the ancestors of a guest
+// that continues from s.
 func (s Snapshot) From() []string {
 	before := append([]string{s.ID}, s.Before...)
 	return before[:min(len(before), mostBefore)]
 }
 
-// check refuses a record that makes no sense: it may come from a place that anybody can write
-// to, and files are named after its disks.
+// check rejects a record with an invalid name or disk. The record may come from a backend that
+// anybody can write to, and files are named after its disks.
 func (r Record) check() error {
 	if err := CheckName(r.Name); err != nil {
 		return err
@@ -78,7 +79,8 @@ func (r Record) check() error {
 	return nil
 }
 
-// Whole says whether there is all that a guest can be made of.
+// CheckComplete fails unless the snapshot has exactly the disks of its spec, which creating a guest
+// from it requires.
 func (r Record) Whole() error {
 	same := slices.EqualFunc(r.Disks, r.Spec.Disks, func(has Disk, wants vm.Disk) bool { return has.Name == wants.Name })
 	if !same {
@@ -89,7 +91,7 @@ func (r Record) Whole() error {
 
 var goodName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// CheckName says what is wrong with a name.
+// CheckName fails if name is not a valid snapshot name.
 func CheckName(name string) error {
 	if goodName.MatchString(name) {
 		return nil
@@ -97,8 +99,8 @@ func CheckName(name string) error {
 	return fmt.Errorf("%q is not a name for a snapshot: use up to 63 letters, digits, dots, dashes and underscores, and begin with a letter or a digit", name)
 }
 
-// NewName is a name for a snapshot whose user has given none: the time, and a number if
-// there is one of that name.
+// NewName generates a snapshot name from prefix and a time, and appends a number if that name is
+// taken.
 func NewName(prefix string, at time.Time, taken func(name string) bool) string {
 	name := prefix + at.Format("20060102-150405")
 	for n := 2; ; n++ {
@@ -109,7 +111,8 @@ func NewName(prefix string, at time.Time, taken func(name string) bool) string {
 	}
 }
 
-// Parent is the nearest of the snapshots in list that one comes from; empty: none is left.
+// Parent returns the ID of the nearest ancestor in before that is still in list, or "" if none is
+// left.
 func Parent(list []Snapshot, before []string) string {
 	for _, id := range before {
 		if slices.ContainsFunc(list, func(s Snapshot) bool { return s.ID == id }) {

@@ -34,7 +34,8 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// TestHostileRecords: a record leads to no other file, and has what its guest has.
+// TestHostileRecords checks that a record is rejected if a name could escape its directory or if
+// its disks differ from its spec.
 func TestHostileRecords(t *testing.T) {
 	record := func(name string, disks ...string) (r Record) {
 		r.Name = name
@@ -55,8 +56,8 @@ func TestHostileRecords(t *testing.T) {
 	}
 }
 
-// TestSizesThatLie: a disk of a few blocks that are there a thousand times fills no more than it
-// says.
+// TestUnderstatedDiskSize checks that a disk made of a few often repeated blocks cannot write past
+// its declared size.
 func TestSizesThatLie(t *testing.T) {
 	shelf, err := NewLocal(filepath.Join(t.TempDir(), "place")).Shelf(t.Context())
 	if err != nil {
@@ -79,7 +80,7 @@ func TestSizesThatLie(t *testing.T) {
 	}
 }
 
-// furthest is where the last byte was written.
+// highWaterMark is a Target that records the end of the furthest write.
 type furthest struct{ *atomic.Int64 }
 
 func (f furthest) WriteAt(p []byte, off int64) (int, error) {
@@ -88,7 +89,8 @@ func (f furthest) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-// TestTree removes snapshots from the middle: what came from them comes from the one before.
+// TestTree checks that the nearest remaining ancestor becomes the parent when snapshots are
+// removed, and that the ancestry is limited.
 func TestTree(t *testing.T) {
 	var all []Snapshot
 	for i, id := range []string{"a", "b", "c", "d"} {

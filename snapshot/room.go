@@ -2,11 +2,12 @@ package snapshot
 
 import "vmctl/vm"
 
-// lately is how many of a guest's last snapshots say what the next one will add.
+// growthSamples is how many of a guest's latest snapshots predict the size of its next snapshot.
 const lately = 3
 
-// Next is about how many bytes the next snapshots of all guests will add to where these are, the
-// oldest first. A guest's first one says nothing about those that follow.
+// EstimateGrowth estimates how many bytes the next snapshot of every guest will add to a
+// repository. all lists the repository's snapshots, oldest first. Each guest's first snapshot is
+// ignored, because its size does not predict that of the incremental ones.
 func Next(all []Snapshot) (bytes int64) {
 	later := map[string][]int64{}
 	seen := map[string]bool{}
@@ -26,8 +27,8 @@ func Next(all []Snapshot) (bytes int64) {
 	return bytes
 }
 
-// Short says whether little is left of total bytes: less than what the next snapshots will add
-// twice, or than a twentieth. That ends only when there is a fifth more.
+// IsSpaceLow reports whether free is less than twice the expected growth, or less than 5% of total
+// (at most 10 GiB). If wasLow is set, the threshold is 20% higher so that the result does not flap.
 func Short(left, total, next int64, was bool) bool {
 	bound := max(2*next, min(total/20, int64(10*vm.GiB)))
 	if was {

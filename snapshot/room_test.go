@@ -23,11 +23,11 @@ func TestShort(t *testing.T) {
 	}{
 		{6 * gib, 100 * gib, 0, false, false},
 		{4 * gib, 100 * gib, 0, false, true},
-		{5*gib + gib/2, 100 * gib, 0, true, true}, // it does not flap
+		{5*gib + gib/2, 100 * gib, 0, true, true}, // hysteresis
 		{30 * gib, 100 * gib, 20 * gib, false, true},
 		{41 * gib, 100 * gib, 20 * gib, false, false},
 		{11 * gib, 4000 * gib, gib, false, false},
-		{0, 0, 0, false, false}, // of nothing nothing is short
+		{0, 0, 0, false, false}, // a size of zero is never low
 	} {
 		if short := Short(c.left, c.total, c.next, c.was); short != c.short {
 			t.Errorf("%+v: short %t", c, short)

@@ -16,54 +16,57 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// Names of a snapshot's parts. A disk's is its own behind diskPart.
+// Names of a snapshot's parts and of the keys in repository.Description.More. A disk's part is
+// named diskPart followed by the disk's name.
 const (
 	diskPart   = "disk."
 	memoryPart = "memory"
 	devicePart = "devices"
-	recordWord = "record" // in the description
+	recordWord = "record" // key of the Record
 
-	provenanceWord = "provenance" // in the description of a backup
+	provenanceWord = "provenance" // key of a backup's provenance
 )
 
-// Boot files, by the names of their parts.
+// Part names of the boot files.
 const (
 	Kernel = "kernel"
 	Initrd = "initrd"
 )
 
-// Shelf is a repository that has snapshots of guests.
+// Store stores snapshots of guests in a repository.
 type Shelf struct{ repository *repository.Repository }
 
-// NewShelf has its snapshots in a repository.
+// NewStore returns a Store that uses r.
 func NewShelf(r *repository.Repository) *Shelf { return &Shelf{r} }
 
-// Taking is what a snapshot is made of.
+// PutRequest holds the metadata of a new snapshot and the sources of its content.
 type Taking struct {
 	Record
-	// Open opens a disk, by its place in the record, as it was. It may be called again when
-	// that fails.
+	// Open opens the point-in-time view of the disk with that index in Record.Disks. It may be
+	// called again after a failure.
 	Open func(ctx context.Context, disk int) (Shown, error)
-	// Plain, if set, gives the disks in place of Open.
+	// StaticDisk, if set, provides the disks instead of Open.
 	Plain func(disk int) Plain
-	// Earlier are the IDs of snapshots since which it is known what has changed on the disks,
-	// the best first, and Changed tells that of one disk.
+	// Bases lists the IDs of the snapshots since which disk changes were tracked, best first.
+	// Changed returns the changes of one disk since one of these snapshots.
 	Earlier []string
 	Changed func(ctx context.Context, disk int, earlier string) (repository.Extents, error)
-	// Same says at the end whether all that was read is of one instant.
+	// CheckConsistent is called after all content has been read. It fails unless the content
+	// belongs to a single point in time.
 	Same   func() error
-	Memory *memory.Content // nil: none
-	// Since is the ID of an earlier snapshot, if the memory has only what may have changed since
-	// then.
+	Memory *memory.Content // nil for a snapshot without memory
+	// MemoryBase is the ID of an earlier snapshot if Memory holds only the pages that may have
+	// changed since that snapshot.
 	Since   string
 	Devices []byte
-	Boot    map[string]string // paths by part
+	Boot    map[string]string // file paths by part name
 }
 
-// tellEvery is the time between two words about how far a snapshot is.
+// progressInterval is the time between two progress reports.
 const tellEvery = 200 * time.Millisecond
 
-// Put keeps a snapshot. tell hears how many bytes were read. After an error there is none.
+// Put stores a snapshot and calls progress with the number of bytes read so far. If Put fails, no
+// snapshot is stored.
 func (s *Shelf) Put(ctx context.Context, t Taking, tell func(read int64)) (made Snapshot, err error) {
 	earlier, id := s.earlier(ctx, t)
 	w, err := s.repository.Begin(ctx, earlier)
@@ -96,7 +99,7 @@ func (s *Shelf) Put(ctx context.Context, t Taking, tell func(read int64)) (made 
 	return Parse(kept)
 }
 
-// telling calls tell from time to time until stop is called.
+// startProgress calls report every progressInterval until stop is called.
 func telling(tell func()) (stop func()) {
 	end, done := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -115,8 +118,8 @@ func telling(tell func()) (stop func()) {
 	return func() { close(end); <-done }
 }
 
-// earlier is the snapshot that the disks are compared with by what was written since; nil: they
-// are read whole.
+// findBase returns the first of t.Bases that still exists, and its ID. If there is none, it returns
+// nil and the disks are read in full.
 func (s *Shelf) earlier(ctx context.Context, t Taking) (*repository.Snapshot, string) {
 	for _, id := range t.Earlier {
 		if kept := s.find(ctx, t.VM, id); kept != nil {
@@ -126,9 +129,9 @@ func (s *Shelf) earlier(ctx context.Context, t Taking) (*repository.Snapshot, st
 	return nil, ""
 }
 
-// find is a snapshot of a guest that can be read; nil: there is none.
+// find returns the guest's snapshot with that ID, or nil if it is absent or unreadable.
 func (s *Shelf) find(ctx context.Context, vm, id string) *repository.Snapshot {
-	all, _ := s.repository.Snapshots(ctx) // of those that cannot be read nothing can be taken over
+	all, _ := s.repository.Snapshots(ctx) // an unreadable snapshot is no use as a base
 	for i, kept := range all {
 		if one, err := Parse(kept); err == nil && one.ID == id && one.VM == vm {
 			return &all[i]
@@ -137,12 +140,12 @@ func (s *Shelf) find(ctx context.Context, vm, id string) *repository.Snapshot {
 	return nil
 }
 
-// putContent writes all of a snapshot, and says how much that is.
+// putContent writes all parts of a snapshot and returns the data size of its memory and disks.
 func (s *Shelf) putContent(ctx context.Context, w *repository.Writer, t Taking, earlier string) (bytes int64, err error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	booted := make(chan error, 1)
-	go func() { // the rest waits for QEMU at times
+	go func() { // overlaps with the waits for QEMU below
 		err := putFiles(ctx, w, t.Boot)
 		if err != nil {
 			fail(err)
@@ -207,14 +210,14 @@ func putFile(ctx context.Context, w *repository.Writer, name, path string) error
 	return w.Stream(ctx, name, info.Size(), repository.FileSource(file), nil)
 }
 
-// Plain is content that does not change, such as a copy of memory. Data is the first run of bytes
-// at or after from that may be other than zero; io.EOF if there is none.
+// SparseReader is unchanging content, such as a copy of memory. Data returns the first run of bytes
+// at or after from that may be non-zero, or io.EOF if there is none.
 type Plain interface {
 	io.ReaderAt
 	Data(from int64) (start, end int64, err error)
 }
 
-// plainSource is that as the repository reads it.
+// sparseSource adapts a SparseReader to repository.Source.
 type plainSource struct{ Plain }
 
 func (p plainSource) Data(from int64) (repository.Extent, error) {
@@ -222,7 +225,7 @@ func (p plainSource) Data(from int64) (repository.Extent, error) {
 	return repository.Extent{Start: start, End: end}, err
 }
 
-// Parse reads the record of a guest's snapshot from that of the repository.
+// Parse decodes and validates the Record that is stored in a repository snapshot.
 func Parse(kept repository.Snapshot) (s Snapshot, err error) {
 	if err := json.Unmarshal([]byte(kept.More[recordWord]), &s.Record); err != nil {
 		return s, fmt.Errorf("snapshot %s does not say what guest it is of: %w", kept.ID, err)
@@ -234,7 +237,8 @@ func Parse(kept repository.Snapshot) (s Snapshot, err error) {
 	return s, nil
 }
 
-// List gives all snapshots, the oldest first. The error is about some that cannot be read.
+// List returns all snapshots, oldest first. If some records are unreadable, it returns the other
+// snapshots together with an error; see UnreadableKeys.
 func (s *Shelf) List(ctx context.Context) (list []Snapshot, err error) {
 	all, err := s.repository.Snapshots(ctx)
 	for _, kept := range all {
@@ -248,8 +252,8 @@ func (s *Shelf) List(ctx context.Context) (list []Snapshot, err error) {
 	return list, err
 }
 
-// Unreadable are the keys of the records that an error is about. If one of List has any, the list has
-// all other snapshots.
+// UnreadableKeys returns the keys of the unreadable records that err reports. If an error from List
+// has any such keys, the list contains all other snapshots.
 func Unreadable(err error) (keys []string) {
 	switch err := err.(type) {
 	case repository.RecordError:
@@ -264,10 +268,11 @@ func Unreadable(err error) (keys []string) {
 	return keys
 }
 
-// Target is a new file, all zeroes, that content is written to.
+// Target is a new, all-zero file that restored content is written to.
 type Target interface{ io.WriterAt }
 
-// whole has nothing to punch: it begins with zeroes.
+// zeroedTarget adapts a Target to repository.Target. Punch does nothing, because the file starts
+// out as zeroes.
 type whole struct {
 	io.WriterAt
 	wrote func(int)
@@ -289,38 +294,41 @@ func (s *Shelf) write(ctx context.Context, key, part string, to Target, wrote fu
 	return stream.WriteTo(whole{to, wrote}, nil)
 }
 
-// Disk writes a disk to a new file of its size, all zeroes. wrote hears of each piece, from
-// several goroutines.
+// RestoreDisk writes a disk to a new, all-zero file of the disk's size. wrote is called with the
+// length of each write, from several goroutines.
 func (s *Shelf) Disk(ctx context.Context, key, disk string, to Target, wrote func(int)) error {
 	return s.write(ctx, key, diskPart+disk, to, wrote)
 }
 
-// BootFile writes a kernel or initrd to a new file.
+// RestoreBootFile writes a kernel or initrd to a new file.
 func (s *Shelf) BootFile(ctx context.Context, key, name string, to Target) error {
 	return s.write(ctx, key, name, to, func(int) {})
 }
 
-// Memory is that of a guest as a file. It may have much of what it is to have already.
+// MemoryFile is the file that backs a guest's RAM. It may already hold much of the content to be
+// restored.
 type Memory interface {
 	io.ReaderAt
 	io.WriterAt
-	Has(from, end int64) (bool, error) // see repository.Renewed
+	Has(from, end int64) (bool, error) // see repository.SyncTarget
 	// Zero makes a range read as zeroes.
 	Zero(off, length int64) error
 }
 
-// renewed is that as the repository writes it.
+// memoryTarget adapts a MemoryFile to repository.SyncTarget.
 type renewed struct{ Memory }
 
 func (r renewed) Punch(off, length int64) error { return r.Zero(off, length) }
 
-// Known says what such a file has: the memory of an earlier snapshot of the guest, but for some parts.
+// KnownMemory describes the current content of a MemoryFile: the memory of the guest's snapshot ID,
+// except for the Changed extents.
 type Known struct {
 	ID      string
 	Changed repository.Extents
 }
 
-// Memory has a file of so many bytes have the memory, and gives the devices' state. known may be nil.
+// RestoreMemory restores a snapshot's memory into a file of size bytes and returns the device
+// state. known may be nil.
 func (s *Shelf) Memory(ctx context.Context, key string, to Memory, size int64, known *Known) (devices []byte, err error) {
 	if devices, err = s.repository.Blob(ctx, key, devicePart); err != nil {
 		return nil, err
@@ -335,7 +343,8 @@ func (s *Shelf) Memory(ctx context.Context, key string, to Memory, size int64, k
 	return devices, stream.Renew(renewed{to}, s.differing(ctx, key, stream, known))
 }
 
-// differing is where a file may differ from the memory of a snapshot; nil: nobody knows.
+// memoryDiff returns the extents in which the memory file may differ from the snapshot's memory, or
+// nil if they are unknown.
 func (s *Shelf) differing(ctx context.Context, key string, stream *repository.Stream, known *Known) repository.Extents {
 	if known == nil {
 		return nil
@@ -359,13 +368,14 @@ func (s *Shelf) differing(ctx context.Context, key string, stream *repository.St
 	return changed.Join(known.Changed)
 }
 
-// Copy has another shelf keep a snapshot of this one, too. Only what that has not yet is
-// written there, also after a try that was cut off. tell hears how many bytes were read.
+// Copy copies a snapshot to another store. It writes only the blocks that the destination lacks, so
+// an interrupted copy resumes. progress is called with the number of bytes read so far.
 func (s *Shelf) Copy(ctx context.Context, one Snapshot, to *Shelf, tell func(read int64)) (made Snapshot, err error) {
 	return s.CopyAsBackup(ctx, one, to, "", tell)
 }
 
-// CopyAsBackup is Copy that stores the copy's provenance, in place of any that the snapshot has.
+// CopyAsBackup is like Copy, but stores provenance with the copy, replacing any that the snapshot
+// has.
 func (s *Shelf) CopyAsBackup(ctx context.Context, one Snapshot, to *Shelf, provenance string, tell func(read int64)) (made Snapshot, err error) {
 	kept, err := s.repository.Get(ctx, one.Key)
 	if err != nil {
@@ -380,7 +390,7 @@ func (s *Shelf) CopyAsBackup(ctx context.Context, one Snapshot, to *Shelf, prove
 	}
 	defer func() {
 		end := w.Leave
-		if errors.Is(err, repository.ErrFull) { // others may need the room
+		if errors.Is(err, repository.ErrFull) { // other writers may need the space
 			end = w.Abort
 		}
 		err = errors.Join(err, end())
@@ -404,14 +414,14 @@ func (s *Shelf) CopyAsBackup(ctx context.Context, one Snapshot, to *Shelf, prove
 		}
 	}
 	stopProgress()
-	tell(w.Read()) // the commit may take long, and has no progress of its own
+	tell(w.Read()) // the commit may be slow and reports no progress
 	if kept, err = w.Commit(ctx, kept.Description); err != nil {
 		return made, err
 	}
 	return Parse(kept)
 }
 
-// Get is one snapshot.
+// Get returns the snapshot with that key.
 func (s *Shelf) Get(ctx context.Context, key string) (Snapshot, error) {
 	kept, err := s.repository.Get(ctx, key)
 	if err != nil {
@@ -420,21 +430,21 @@ func (s *Shelf) Get(ctx context.Context, key string) (Snapshot, error) {
 	return Parse(kept)
 }
 
-// Remove removes a snapshot; the others stay whole. Its space comes back with the next Prune.
+// Remove removes a snapshot without affecting any other. The next Prune frees its space.
 func (s *Shelf) Remove(ctx context.Context, key string) error { return s.repository.Remove(ctx, key) }
 
-// Prune gives back the space that no snapshot needs, and says how many bytes that are.
+// Prune frees the space that no snapshot needs and returns the number of bytes freed.
 func (s *Shelf) Prune(ctx context.Context) (freed int64, err error) {
 	done, err := s.repository.Prune(ctx)
 	return done.Freed, err
 }
 
-// Verify reads all of a snapshot, and says how many bytes it has read.
+// Verify reads and checks all data of a snapshot and returns the number of bytes read.
 func (s *Shelf) Verify(ctx context.Context, key string) (read int64, err error) {
 	return s.ReadAll(ctx, key, func(int64) {})
 }
 
-// ReadAll is Verify. tell hears how many bytes were read.
+// VerifyWithProgress is like Verify, and calls progress with the number of bytes read so far.
 func (s *Shelf) ReadAll(ctx context.Context, key string, tell func(read int64)) (read int64, err error) {
 	s.repository.Reread()
 	kept, err := s.repository.Get(ctx, key)
@@ -454,13 +464,14 @@ func (s *Shelf) ReadAll(ctx context.Context, key string, tell func(read int64)) 
 	return total.Load(), err
 }
 
-// Mend reads all snapshots, and takes what is damaged from another shelf, if that has it.
+// Repair reads all snapshots and replaces damaged blocks with good copies from another store, if
+// that store has them.
 func (s *Shelf) Mend(ctx context.Context, from *Shelf) error {
 	_, err := s.repository.Check(ctx, true, from.repository)
 	return err
 }
 
-// nowhere forgets what is written to it.
+// discardWriter discards all writes.
 type nowhere struct{}
 
 func (nowhere) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }

@@ -17,42 +17,42 @@ import (
 )
 
 const (
-	// partial ends the name of a file that is not complete.
+	// partialSuffix ends the name of an unfinished archive.
 	partial = ".part"
-	// notices are files about who works in a repository.
+	// noticePrefix is the directory of the notices, which an archive holds only in memory.
 	notices = "work/"
-	// mostEntries bounds what a file is said to have: a thousand times what one of a TiB has.
+	// maxArchiveEntries limits the number of entries, to far more than a 1 TiB archive has.
 	mostEntries  = 1 << 20
 	archiveBlock = 512
 )
 
-// introduction is what a person finds first in a file.
+// introduction is the name of the first entry, a text that tells people what the archive is.
 const introduction = "introduction.txt"
 
-// ErrFormat: the file is not one of these.
+// ErrNotArchive means that a file is not a vmctl export archive.
 var ErrFormat = errors.New("it is no guest that vmctl has exported")
 
-// File is a repository.Place in one file.
+// Archive is a Backend in a single tar file.
 type File struct {
-	// Leave, if set, is how many bytes are left free for others, of a file system of so many.
+	// ReserveFor, if set, returns how many bytes to leave free on a file system of total bytes.
 	Leave func(total int64) int64
 
 	path string
 	file *os.File
 
 	mu      sync.Mutex
-	end     int64 // where the next entry begins
+	end     int64 // offset of the next entry
 	entries map[string]entry
 	work    map[string][]byte
-	sealed  bool // it is complete, and only read
+	sealed  bool // the archive is complete
 }
 
 type entry struct{ at, size int64 }
 
 var _ Place = (*File)(nil)
 
-// Create makes a file, and goes on with one of that name that was not completed and has the same
-// text, which tells people what it is.
+// CreateArchive creates an archive whose introduction is text. It resumes an unfinished archive at
+// the same path if the introduction is the same, and fails if path exists.
 func Create(path, text string) (*File, error) {
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		if err == nil {
@@ -71,7 +71,7 @@ func Create(path, text string) (*File, error) {
 	return f, nil
 }
 
-// ArchiveOpen reads a complete file.
+// OpenArchive opens a complete archive for reading.
 func ArchiveOpen(path string) (*File, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -89,17 +89,18 @@ func newFile(path string, file *os.File) *File {
 	return &File{path: path, file: file, entries: map[string]entry{}, work: map[string][]byte{}}
 }
 
-// goOn takes up what was written, but for the last entry: a power cut may have spoilt it.
+// resume locks the file and retains its entries except the last, which a power failure may have
+// corrupted.
 func (f *File) goOn(text string) error {
 	if err := unix.Flock(int(f.file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fmt.Errorf("somebody else writes %s: %w", f.path+partial, err)
 	}
 	last := int64(0)
 	err := f.read(func(_ string, _ entry, begins int64) { last = begins })
-	if errors.Is(err, ErrDamaged) { // it was cut off amid an entry
+	if errors.Is(err, ErrDamaged) { // truncated within an entry
 		err = nil
 	}
-	if err != nil || last == 0 || !f.introduces(text) { // nothing that could be used, or another guest's
+	if err != nil || last == 0 || !f.introduces(text) { // unusable, or another guest's export
 		f.entries, last = map[string]entry{}, 0
 	}
 	for name, e := range f.entries {
@@ -116,7 +117,7 @@ func (f *File) goOn(text string) error {
 	return f.append(introduction, []byte(text))
 }
 
-// introduces says whether the file was begun with this text.
+// hasIntroduction reports whether the archive's introduction equals text.
 func (f *File) introduces(text string) bool {
 	e := f.entries[introduction]
 	if e.size != int64(len(text)) {
@@ -127,7 +128,7 @@ func (f *File) introduces(text string) bool {
 	return err == nil && string(said) == text
 }
 
-// survey reads what a complete file has.
+// loadEntries reads the entry list of a complete archive and checks that the file is not truncated.
 func (f *File) survey() error {
 	info, err := f.file.Stat()
 	if err != nil {
@@ -149,7 +150,7 @@ func (f *File) survey() error {
 	return nil
 }
 
-// read goes through the entries, and tells of each where its header begins.
+// scanEntries records every entry and calls each with the entry and the offset of its header.
 func (f *File) read(each func(name string, e entry, begins int64)) error {
 	if _, err := f.file.Seek(0, io.SeekStart); err != nil {
 		return err
@@ -188,7 +189,7 @@ func (f *File) read(each func(name string, e entry, begins int64)) error {
 
 func padded(size int64) int64 { return (size + archiveBlock - 1) / archiveBlock * archiveBlock }
 
-// append writes an entry behind the others.
+// append writes an entry at the end of the archive and syncs it.
 func (f *File) append(name string, data []byte) error {
 	out := io.NewOffsetWriter(f.file, f.end)
 	w := tar.NewWriter(out)
@@ -199,7 +200,7 @@ func (f *File) append(name string, data []byte) error {
 	if _, err := w.Write(data); err != nil {
 		return err
 	}
-	if err := errors.Join(w.Flush(), f.file.Sync()); err != nil { // the next one may count on it
+	if err := errors.Join(w.Flush(), f.file.Sync()); err != nil { // later entries may depend on this one
 		return err
 	}
 	f.entries[name] = entry{f.end + archiveBlock, int64(len(data))}
@@ -209,10 +210,10 @@ func (f *File) append(name string, data []byte) error {
 
 func (f *File) String() string { return f.path }
 
-// Prepare implements repository.Place: there are no directories.
+// Prepare implements Backend. An archive needs no directories.
 func (f *File) Prepare(context.Context, []string) error { return nil }
 
-// Put implements repository.Place.
+// Put implements Backend.
 func (f *File) Put(ctx context.Context, name string, data []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -236,7 +237,7 @@ func (f *File) Put(ctx context.Context, name string, data []byte) error {
 	return err
 }
 
-// room says whether so many bytes more leave others what they shall have.
+// checkSpace returns ErrFull if length more bytes would use the reserved free space.
 func (f *File) room(length int64) error {
 	if f.Leave == nil {
 		return nil
@@ -252,7 +253,7 @@ func (f *File) room(length int64) error {
 	return nil
 }
 
-// Get implements repository.Place.
+// Get implements Backend.
 func (f *File) Get(_ context.Context, name string, offset, length int64) ([]byte, error) {
 	f.mu.Lock()
 	data, noted := f.work[name]
@@ -272,7 +273,7 @@ func (f *File) Get(_ context.Context, name string, offset, length int64) ([]byte
 	return part, nil
 }
 
-// List implements repository.Place.
+// List implements Backend.
 func (f *File) List(_ context.Context, prefix string, each func(string, int64) error) error {
 	type found struct {
 		name string
@@ -299,7 +300,7 @@ func (f *File) List(_ context.Context, prefix string, each func(string, int64) e
 	return nil
 }
 
-// Remove implements repository.Place. The bytes stay, for who goes on with the file.
+// Remove implements Backend. The bytes stay in the file, where a resumed export can use them.
 func (f *File) Remove(_ context.Context, name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -308,7 +309,7 @@ func (f *File) Remove(_ context.Context, name string) error {
 	return nil
 }
 
-// Finish completes the file, gives it its name, and closes it.
+// Finish terminates the archive, closes it and renames it to its final name.
 func (f *File) Finish() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -320,9 +321,9 @@ func (f *File) Finish() error {
 	if err = errors.Join(err, f.file.Close()); err != nil {
 		return fmt.Errorf("complete %s: %w", f.path, err)
 	}
-	// Not over a file that somebody has made meanwhile.
+	// Do not overwrite a file that was created in the meantime.
 	if err := unix.Renameat2(unix.AT_FDCWD, f.path+partial, unix.AT_FDCWD, f.path, unix.RENAME_NOREPLACE); errors.Is(err, unix.EINVAL) {
-		err = os.Rename(f.path+partial, f.path) // the file system cannot
+		err = os.Rename(f.path+partial, f.path) // RENAME_NOREPLACE is unsupported
 		if err != nil {
 			return err
 		}
@@ -336,5 +337,5 @@ func (f *File) Finish() error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// Close leaves a file as it is.
+// Close closes the file without finishing the archive.
 func (f *File) Close() error { return f.file.Close() }

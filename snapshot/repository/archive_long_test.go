@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// TestGoesOn: who breaks off, whenever that is, finds what was written before.
+// TestArchiveResumes checks that an export interrupted at any offset resumes and reuses the data
+// already written.
 func TestGoesOn(t *testing.T) {
 	path, data := filepath.Join(t.TempDir(), "web.vmctl"), archiveContent(2, 20<<20)
 	f, err := Create(path, "a guest")

@@ -19,7 +19,7 @@ func archiveContent(seed byte, size int) []byte {
 	return data
 }
 
-// archiveKeep puts a snapshot of one stream into a file, and says what it has added.
+// storeInArchive stores a snapshot of one stream in an archive and returns the snapshot.
 func archiveKeep(t *testing.T, f *File, data []byte) Snapshot {
 	t.Helper()
 	r, err := Open(t.Context(), f, Options{Alone: true})
@@ -83,7 +83,8 @@ func TestArchive(t *testing.T) {
 	}
 }
 
-// TestAnotherGuest finds nothing in its file of one whose export was broken off.
+// TestArchiveOfAnotherGuestIsNotResumed checks that an archive retains nothing from the interrupted
+// export of a different guest.
 func TestAnotherGuest(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "guest.vmctl")
 	f, err := Create(path, "the guest web")
@@ -103,7 +104,8 @@ func TestAnotherGuest(t *testing.T) {
 	}
 }
 
-// TestStrangeFiles: what is none, or lacks something, is told as such, at once.
+// TestInvalidArchives checks that OpenArchive tells a file that is not an archive from a damaged or
+// truncated archive.
 func TestStrangeFiles(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "web.vmctl")
@@ -151,7 +153,7 @@ func TestStrangeFiles(t *testing.T) {
 	}
 }
 
-// TestLeavesRoom: a file beside the disks of guests takes nothing that these need.
+// TestArchiveLeavesReserve checks that an archive does not use the free space reserved for guests.
 func TestLeavesRoom(t *testing.T) {
 	f, err := Create(filepath.Join(t.TempDir(), "web.vmctl"), "a guest")
 	if err != nil {
@@ -164,7 +166,8 @@ func TestLeavesRoom(t *testing.T) {
 	}
 }
 
-// TestGoesOnAmidAnEntry is how a full disk or a power cut leaves a file.
+// TestArchiveResumesAfterTruncatedEntry checks resuming an archive that a full disk or a power
+// failure cut off within an entry.
 func TestGoesOnAmidAnEntry(t *testing.T) {
 	path, data := filepath.Join(t.TempDir(), "web.vmctl"), archiveContent(4, 4096)
 	f, err := Create(path, "a guest")

@@ -11,35 +11,38 @@ import (
 	"time"
 )
 
-// Findings are the signs that a repository lacks files, as an unfinished copy does.
+// Findings is the result of Audit: the evidence that a repository lacks files, as an unfinished
+// copy does.
 type Findings struct {
-	// Missing are snapshots of the catalog whose records are gone without a removal.
+	// Missing lists the catalogued snapshots whose records are gone although no removal was
+	// recorded.
 	Missing []Entry
-	// Incomplete are snapshots that need packs which are absent or cut short.
+	// Incomplete lists the snapshots that need absent or truncated packs.
 	Incomplete []Entry
-	// Orphaned is the size of the blocks that no record needs and no removal explains, in packs that
-	// the catalog does not account for. Their record is missing, or a version without a catalog removed it.
+	// Orphaned is the size of the blocks that no record references and no removal explains, in
+	// packs that the catalog does not account for. Either their record is missing, or a vmctl
+	// version without a catalog removed it.
 	Orphaned int64
-	// Residue reports that Orphaned is no more than a prune leaves behind in each pack.
+	// Residue reports that Orphaned is no more than a prune may leave behind in each pack.
 	Residue bool
-	// Audited is when all packs were last accounted for; zero if never.
+	// Audited is when all packs were last accounted for, or zero if they never were.
 	Audited time.Time
 
 	unlisted []Entry  // records that the catalog lacks
-	packs    []packID // that the catalog does not account for, and that were examined
+	packs    []packID // examined packs that the catalog does not account for
 }
 
-// Clean reports whether nothing is missing.
+// IsClean reports whether nothing is missing.
 func (f Findings) Clean() bool { return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0 }
 
-// Missing returns the snapshots of the catalog whose records are gone without a removal, the oldest
-// first, and the time of the last audit. It reads no packs.
+// Missing returns the catalogued snapshots whose records are gone although no removal was recorded,
+// oldest first, and the time of the last audit. It reads no packs.
 func (r *Repository) Missing(ctx context.Context) (missing []Entry, audited time.Time, err error) {
 	v, err := r.inventory(ctx)
 	return v.missing, v.audited, err
 }
 
-// inventory is the records beside the catalog.
+// inventory is the result of comparing the records with the catalog.
 type inventory struct {
 	catalog
 	snapshots []Snapshot
@@ -47,8 +50,9 @@ type inventory struct {
 	missing   []Entry
 }
 
-// inventory reads the catalog before and after the records: a record is put before the catalog lists
-// it, and its removal is listed before it goes.
+// inventory reads the catalog before and after the records. A record is written before it is
+// catalogued, and its removal is catalogued before it is deleted, so concurrent changes do not look
+// like a loss.
 func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 	before, err := r.readCatalog(ctx)
 	if err != nil {
@@ -69,8 +73,9 @@ func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 	return v, nil
 }
 
-// Audit looks for missing records and packs, by what the repository itself says. It changes nothing.
-// Unless thorough is set, it reads the snapshots' block lists only if catalog, index and files disagree.
+// Audit looks for missing records and packs, using only the repository's own metadata. It changes
+// nothing. Unless thorough is set, it reads the snapshots' hash trees only if the catalog, the
+// index and the files disagree.
 func (r *Repository) Audit(ctx context.Context, thorough bool) (Findings, error) {
 	for attempt := 1; ; attempt++ {
 		f, sizes, err := r.audit(ctx, thorough)
@@ -80,15 +85,15 @@ func (r *Repository) Audit(ctx context.Context, thorough bool) (Findings, error)
 		if len(f.Incomplete) == 0 && f.Orphaned == 0 || attempt == looks {
 			return f, nil
 		}
-		// A prune of another host may have moved blocks meanwhile.
+		// Retry if the packs have changed: a prune on another host may have moved blocks.
 		if now, _, err := r.listPacks(ctx); err != nil || maps.Equal(now, sizes) {
 			return f, err
 		}
 	}
 }
 
-// Accept records findings as deliberate: the snapshots are given up, and Prune may free the orphaned
-// blocks. It also completes the catalog, so it is of use for clean findings too.
+// Accept records the findings as deliberate: the snapshots are written off, and Prune may free the
+// orphaned blocks. Accept also completes the catalog, so it is useful for clean findings too.
 func (r *Repository) Accept(ctx context.Context, f Findings) error {
 	if f.Clean() && len(f.unlisted)+len(f.packs) == 0 {
 		return nil
@@ -100,7 +105,7 @@ func (r *Repository) Accept(ctx context.Context, f Findings) error {
 	return r.putCatalogFile(ctx, next)
 }
 
-// Forget gives up snapshots whose records are missing, and accepts nothing else.
+// Forget writes off snapshots whose records are missing, without accepting any other finding.
 func (r *Repository) Forget(ctx context.Context, missing ...Entry) error {
 	return r.putCatalogFile(ctx, catalogFile{Removed: lost(missing)})
 }
@@ -113,8 +118,8 @@ func lost(missing []Entry) []Entry {
 	return missing
 }
 
-// audit does not use survey: without a mark in the place it must not tell this process's writers which
-// packs to trust.
+// audit runs one attempt of Audit. It does not call survey, because without holding a lock it must
+// not change which packs this process's writers trust.
 func (r *Repository) audit(ctx context.Context, thorough bool) (f Findings, sizes map[packID]int64, err error) {
 	_, earlier, err := r.readRecords(ctx) // the packs of later records may not be listed below
 	if err != nil {
@@ -126,7 +131,7 @@ func (r *Repository) audit(ctx context.Context, thorough bool) (f Findings, size
 	if sizes, _, err = r.listPacks(ctx); err != nil {
 		return f, nil, err
 	}
-	notices, err := r.notices(ctx) // a writer removes its mark after the catalog lists its packs
+	notices, err := r.notices(ctx) // a writer unlocks only after cataloguing its packs
 	if err != nil {
 		return f, nil, err
 	}
@@ -161,11 +166,12 @@ type auditor struct {
 	table   *table
 	sizes   map[packID]int64
 	notices []notice
-	busy    bool   // a writer is at work, so packs without an index are probably its own
-	used    []bool // of each block of the table: a record needs it, or a removed one did
+	busy    bool   // a writer is active, and probably owns the unindexed packs
+	used    []bool // per block: a present or removed record references it
 }
 
-// compare returns the packs that the catalog does not account for, and whether all that it does are there.
+// compare returns the packs that the catalog does not account for, and whether all catalogued packs
+// are present with the right size.
 func (a *auditor) compare() (unaccounted []int, agree bool) {
 	a.r.mu.RLock()
 	defer a.r.mu.RUnlock()
@@ -184,7 +190,7 @@ func (a *auditor) compare() (unaccounted []int, agree bool) {
 	return unaccounted, true
 }
 
-// use marks every copy of a block, and reports whether one of them is in the place.
+// markUsed marks every copy of a block as used and reports whether at least one copy is present.
 func (a *auditor) use(h Hash) (there bool) {
 	a.r.mu.RLock()
 	defer a.r.mu.RUnlock()
@@ -198,8 +204,9 @@ func (a *auditor) use(h Hash) (there bool) {
 	return there
 }
 
-// walk marks the blocks of present, missing and removed snapshots, and finds the incomplete ones among
-// the records in earlier. It reports whether it is known what all present records need.
+// walk marks the blocks of present, missing and removed snapshots, and finds the incomplete
+// snapshots among the records in earlier. It reports whether the blocks of all present records are
+// known.
 func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings) (known bool, err error) {
 	known = len(a.present) == len(a.snapshots)
 	lacks := false
@@ -224,7 +231,7 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings
 		if lacks && earlier[s.ID] && !a.incomplete[s.ID] {
 			f.Incomplete = append(f.Incomplete, a.r.entryOf(s))
 		}
-		if lacks { // the next snapshot may share the lists that name the absent blocks
+		if lacks { // the next snapshot may share the nodes above the absent blocks
 			lacks = false
 			clear(w.lists)
 		}
@@ -242,7 +249,7 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings
 	return known, nil
 }
 
-// orphans adds up the unused blocks of packs that no notice explains.
+// countOrphans adds up the unused blocks in the packs that no notice explains.
 func (a *auditor) orphans(packs []int, f *Findings) {
 	doomed, writers := map[packID]bool{}, map[string]bool{}
 	for _, n := range a.notices {
@@ -276,11 +283,12 @@ func (a *auditor) orphans(packs []int, f *Findings) {
 	f.Residue = f.Residue && f.Orphaned > 0
 }
 
-// writerOf returns the end of an ID, which a writer's mark and its packs have in common. It tells what a
-// crashed writer has left from the data of a missing record.
+// writerOf returns the second half of an ID, which a writer's lock and its packs share. The suffix
+// distinguishes the leftovers of a crashed writer from the data of a missing record.
 func writerOf(id string) string { return id[len(id)/2:] }
 
-// guard refuses to prune a repository that lacks files, and returns the catalog that the prune merges.
+// auditBeforePrune returns ErrMissing if the repository lacks files. Otherwise it returns the
+// catalog for the prune to merge.
 func (r *Repository) guard(ctx context.Context) (catalog, error) {
 	f, err := r.Audit(ctx, false)
 	if err != nil {

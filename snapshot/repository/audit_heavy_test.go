@@ -10,8 +10,9 @@ import (
 	"testing"
 )
 
-// TestUnfinishedCopy prunes a copy that lacks a random part of its files, and then finishes the copy as
-// rsync does with files that it has already listed: what the prune has removed is not sent again.
+// TestUnfinishedCopy checks that pruning a partial copy of a repository loses no data. The copy is
+// then finished as rsync would with files that it has already listed: files that the prune removed
+// are not sent again.
 func TestUnfinishedCopy(t *testing.T) {
 	t.Parallel()
 	for _, catalog := range []bool{true, false} {
@@ -38,7 +39,8 @@ func TestUnfinishedCopy(t *testing.T) {
 	}
 }
 
-// TestHostsShareCatalog has two hosts write, remove and prune in a seeded order without a false alarm.
+// TestHostsShareCatalog checks that two hosts can write, remove and prune in a seeded random order
+// without a false audit finding.
 func TestHostsShareCatalog(t *testing.T) {
 	t.Parallel()
 	first, place := newRepository(t, withCatalog)

@@ -14,7 +14,7 @@ import (
 
 var withCatalog = Options{Key: []byte("key"), Catalog: true}
 
-// filesOf returns the names of a repository's files below some directories.
+// filesOf returns the names of a repository's files below the given directories.
 func filesOf(t *testing.T, place *Directory, directories ...string) (names []string) {
 	for _, directory := range directories {
 		must(t, place.List(t.Context(), directory, func(name string, _ int64) error { names = append(names, name); return nil }))
@@ -22,7 +22,7 @@ func filesOf(t *testing.T, place *Directory, directories ...string) (names []str
 	return names
 }
 
-// copyWithout copies a repository but for some files, and opens the copy as another host would.
+// copyWithout copies a repository except for some files, and opens the copy as another host would.
 func copyWithout(t *testing.T, place *Directory, absent ...string) (*Repository, *Directory) {
 	t.Helper()
 	copied := &Directory{Path: t.TempDir()}
@@ -33,7 +33,7 @@ func copyWithout(t *testing.T, place *Directory, absent ...string) (*Repository,
 	return got(Open(t.Context(), copied, withCatalog))(t), copied
 }
 
-// refusesPrune checks that a prune fails and leaves every pack.
+// checkPruneRefused checks that a prune fails and removes no pack.
 func refusesPrune(t *testing.T, r *Repository, place *Directory) {
 	t.Helper()
 	before := filesOf(t, place, packsDir)
@@ -52,7 +52,8 @@ func isClean(t *testing.T, r *Repository) {
 	}
 }
 
-// history makes four snapshots: a full one, a small change, no change, and other content.
+// createHistory creates four snapshots: a full one, a small change, no change, and unrelated
+// content.
 func history(t *testing.T, r *Repository) (list []Snapshot, disks [][]byte) {
 	changed := noise(1, 1<<20)
 	changed[0]++
@@ -117,7 +118,7 @@ func TestRepositoryWithoutCatalog(t *testing.T) {
 	if done := got(r.Prune(t.Context()))(t); done.Freed < 1<<18 {
 		t.Errorf("after a removal the prune has freed %d bytes", done.Freed)
 	}
-	other, copied := copyWithout(t, place, snapshotsDir+list[2].ID) // it has no blocks of its own
+	other, copied := copyWithout(t, place, snapshotsDir+list[2].ID) // this snapshot has no blocks of its own
 	refusesPrune(t, other, copied)
 }
 
@@ -136,7 +137,8 @@ func TestAcceptedLoss(t *testing.T) {
 	same(t, "another snapshot", content(t, other, list[0]), disks[0])
 }
 
-// TestInterruptedWritersAreNoLoss: the packs of a writer that has left, or has crashed, have no record either.
+// TestInterruptedWritersAreNoLoss checks that the packs of a suspended or crashed writer are not
+// mistaken for the data of a missing record.
 func TestInterruptedWritersAreNoLoss(t *testing.T) {
 	t.Parallel()
 	for _, crash := range []bool{false, true} {
@@ -151,7 +153,7 @@ func TestInterruptedWritersAreNoLoss(t *testing.T) {
 			must(t, w.Leave())
 		}
 		next := got(Open(t.Context(), place, options))(t)
-		keep(t, next, nil, noise(2, 4096), nil) // puts those packs into an index
+		keep(t, next, nil, noise(2, 4096), nil) // indexes the abandoned packs
 		isClean(t, next)
 		if done := got(next.Prune(t.Context()))(t); done.Freed < 1<<20 {
 			t.Errorf("crash %v: %d bytes are freed", crash, done.Freed)
@@ -160,7 +162,7 @@ func TestInterruptedWritersAreNoLoss(t *testing.T) {
 	}
 }
 
-// noRoom refuses every file until a record is removed.
+// fullBackend refuses every Put until a record is removed.
 type noRoom struct {
 	Place
 	freed bool

@@ -11,13 +11,13 @@ import (
 	"time"
 )
 
-// BenchmarkBesideRestic keeps the disk of a guest, and the same a day later, with ours
-// and with restic in turns, both sealed, and compares time and room:
+// BenchmarkBesideRestic compares time and space with restic. Both programs take turns to store an
+// encrypted backup of a guest's disk, and of the same disk a day later:
 //
 //	TMPDIR=/var/tmp go test -run '^$' -bench BesideRestic -benchtime 3x ./snapshot/repository
 //
-// The disk is an ext4 file system with programs of this host. What restic needs to
-// start is not counted.
+// The disk is an ext4 file system filled with this host's libraries. restic's startup time is
+// subtracted.
 func BenchmarkBesideRestic(b *testing.B) {
 	for _, program := range []string{"restic", "mke2fs"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -85,7 +85,7 @@ func ours(b *testing.B, place *Directory, disk string) {
 	got(w.Commit(b.Context(), Description{}))(b)
 }
 
-// change writes a twentieth of a disk, with what was elsewhere on it.
+// changeDisk overwrites 5% of a disk with data from elsewhere on the disk.
 func change(b *testing.B, disk string) {
 	file := got(os.OpenFile(disk, os.O_RDWR, 0))(b)
 	defer file.Close()
@@ -99,7 +99,7 @@ func change(b *testing.B, disk string) {
 	}
 }
 
-// run returns the processor time that a program has taken.
+// runProgram runs a program and returns its CPU time.
 func run(t testing.TB, program string, args ...string) time.Duration {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), program, args...)
@@ -109,7 +109,7 @@ func run(t testing.TB, program string, args ...string) time.Duration {
 	return cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
 }
 
-// processor is the processor time that this process has taken.
+// cpuTime returns the CPU time that this process has used.
 func processor(t testing.TB) time.Duration {
 	t.Helper()
 	var usage syscall.Rusage
@@ -117,7 +117,7 @@ func processor(t testing.TB) time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// BenchmarkLoadIndex opens a repository that has a disk of 20 GiB.
+// BenchmarkLoadIndex measures loading the index of a repository that holds a 20 GiB disk.
 func BenchmarkLoadIndex(b *testing.B) {
 	r, _ := newRepository(b, Options{Key: []byte("key")})
 	random := rand.New(rand.NewPCG(1, 2))
@@ -149,7 +149,7 @@ func BenchmarkLoadIndex(b *testing.B) {
 	}
 }
 
-// BenchmarkRead reads a disk whole, and a block here and there.
+// BenchmarkRead measures sequential and random reads of a disk.
 func BenchmarkRead(b *testing.B) {
 	r, _ := newRepository(b, Options{Key: []byte("key")})
 	disk := noise(1, 64<<20)

@@ -8,33 +8,35 @@ import (
 	"time"
 )
 
-// packs is where a repository has its content.
+// quotaPrefix is the directory of the packs, the only files that count towards the quota.
 const packs = "packs/"
 
-// countEvery is how long a count is good that nobody here has changed: other hosts write, too.
+// recountInterval is how long the measured usage stays valid. Other hosts write to the backend too.
 const countEvery = 10 * time.Minute
 
-// BoundedPlace is one with a limit.
+// QuotaBackend is a Backend that limits the total size of its packs.
 type BoundedPlace struct {
 	Place
 	limit int64
 
 	mu      sync.Mutex
 	used    int64
-	counted time.Time // zero: it has to be counted
+	counted time.Time // zero forces a recount
 }
 
-// New bounds a place to so many bytes.
+// NewQuotaBackend returns a backend whose Put fails with ErrFull if the packs would exceed limit
+// bytes.
 func New(place Place, limit int64) *BoundedPlace { return &BoundedPlace{Place: place, limit: limit} }
 
-// Used is how many bytes the packs there have.
+// Used returns the total size of the packs in bytes.
 func (p *BoundedPlace) Used(ctx context.Context) (int64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.used, p.count(ctx, countEvery)
 }
 
-// count looks what is there, if that was not done for so long; p.mu is held.
+// count measures the usage unless the last measurement is younger than maxAge. The caller must hold
+// p.mu.
 func (p *BoundedPlace) count(ctx context.Context, after time.Duration) error {
 	if !p.counted.IsZero() && time.Since(p.counted) < after {
 		return nil
@@ -47,7 +49,7 @@ func (p *BoundedPlace) count(ctx context.Context, after time.Duration) error {
 	return nil
 }
 
-// Put implements repository.Place.
+// Put implements Backend.
 func (p *BoundedPlace) Put(ctx context.Context, name string, data []byte) error {
 	if !strings.HasPrefix(name, packs) {
 		return p.Place.Put(ctx, name, data)
@@ -63,14 +65,14 @@ func (p *BoundedPlace) Put(ctx context.Context, name string, data []byte) error 
 	return err
 }
 
-// take has so many bytes count as used, if there is room.
+// reserve adds size bytes to the usage, or returns ErrFull if they exceed the quota.
 func (p *BoundedPlace) take(ctx context.Context, size int64) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err := p.count(ctx, countEvery); err != nil {
 		return err
 	}
-	if p.used+size > p.limit { // something may have gone
+	if p.used+size > p.limit { // packs may have been removed
 		if err := p.count(ctx, time.Second); err != nil {
 			return err
 		}
@@ -88,7 +90,7 @@ func (p *BoundedPlace) recount() {
 	p.counted = time.Time{}
 }
 
-// Remove implements repository.Place.
+// Remove implements Backend.
 func (p *BoundedPlace) Remove(ctx context.Context, name string) error {
 	if strings.HasPrefix(name, packs) {
 		defer p.recount()

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestLimit fills a place up to its limit: what does not fit is refused, what is there stays whole,
-// and after a prune there is room again.
+// TestQuota checks that a snapshot beyond the quota is refused, that existing snapshots survive,
+// and that a prune frees space again.
 func TestLimit(t *testing.T) {
 	directory := &Directory{Path: t.TempDir()}
 	place := New(directory, 3<<20)
@@ -52,7 +52,7 @@ func TestLimit(t *testing.T) {
 	if _, err := keep(); err != nil {
 		t.Errorf("after a prune: %v", err)
 	}
-	// Another host has written as well.
+	// Another host sees the same snapshots.
 	other, err := Open(t.Context(), directory, Options{Alone: true})
 	if err != nil {
 		t.Fatal(err)

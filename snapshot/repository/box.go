@@ -12,18 +12,18 @@ import (
 	"github.com/zeebo/blake3"
 )
 
-// box closes the parts of files. With a master key they are sealed: AES-256-GCM by a
-// key of the file's own, derived from its random name, with the part's place in the
-// file as nonce. So no nonce comes twice, for a file is written once. Without a key a
-// checksum follows the part, for damage.
+// envelope protects the sections of a file. With a master key, each section is encrypted with
+// AES-256-GCM under a per-file key that is derived from the file's random name, with the section's
+// offset as the nonce. A file is written only once, so no nonce is reused. Without a key, a
+// checksum follows each section to detect damage.
 type box struct{ master []byte }
 
-// overhead is how much longer a part is closed.
+// envelopeOverhead is the number of bytes that wrap adds to a section.
 const overhead = 16
 
 type fileBox struct {
 	name string
-	aead cipher.AEAD // nil: not sealed
+	aead cipher.AEAD // nil without encryption
 }
 
 func (b box) file(name string) (fileBox, error) {
@@ -50,7 +50,7 @@ func nonce(at int64) []byte {
 	return binary.BigEndian.AppendUint64(make([]byte, 4, 12), uint64(at))
 }
 
-// close appends the closed part, which is to stand at at, to dst.
+// wrap appends the encrypted or checksummed section to dst. at is the section's offset in the file.
 func (f fileBox) close(dst, part []byte, at int64) []byte {
 	if f.aead != nil {
 		return f.aead.Seal(dst, nonce(at), part, nil)
@@ -59,7 +59,7 @@ func (f fileBox) close(dst, part []byte, at int64) []byte {
 	return append(append(dst, part...), sum[:overhead]...)
 }
 
-// open returns a part, in the memory of closed.
+// unwrap verifies and decrypts the section at offset at. The result reuses the memory of wrapped.
 func (f fileBox) open(closed []byte, at int64) ([]byte, error) {
 	if len(closed) < overhead {
 		return nil, fmt.Errorf("%w: %s ends early", ErrDamaged, f.name)

@@ -21,7 +21,7 @@ import (
 	"vmctl/vm/redact"
 )
 
-// Bucket is a place on a server that speaks S3.
+// Bucket is a Backend on an S3-compatible server.
 type Bucket struct {
 	client atomic.Pointer[regional]
 	url    string
@@ -29,50 +29,50 @@ type Bucket struct {
 	prefix string
 
 	host     string
-	options  minio.Options // but for the region
+	options  minio.Options // without the region
 	secrets  []string
 	attempts int
 }
 
-// regional is a client that signs for one region.
+// regionalClient is a client that signs requests for one region.
 type regional struct {
 	*minio.Core
 	region string
 }
 
-// BucketOptions say where a bucket is, and who asks. Nothing else is asked for keys: not the
-// environment, and no instance metadata service.
+// BucketOptions holds the address of a bucket and the credentials for it. Credentials are never
+// taken from the environment or from an instance metadata service.
 type BucketOptions struct {
-	// URL is https://HOST/BUCKET or https://HOST/BUCKET/PREFIX; a leading s3: is
-	// allowed, and https:// may be missing.
+	// URL is https://HOST/BUCKET or https://HOST/BUCKET/PREFIX. A leading s3: is allowed, and
+	// https:// may be omitted.
 	URL                  string
 	AccessKey, SecretKey string
-	SessionToken         string // of a temporary access key
-	Region               string // empty: the server is asked; one that the server contradicts gives way
-	CA                   string // certificates in PEM that are trusted besides the host's
-	// Attempts is how often a request is tried, within some seconds; 0: 10 times.
+	SessionToken         string // for temporary credentials
+	Region               string // discovered if empty or contradicted by the server
+	CA                   string // PEM certificates to trust in addition to the host's
+	// Attempts is how often a request is tried, over a few seconds. The default is 10.
 	Attempts int
 }
 
 var errNoBucket = errors.New("there is no bucket")
 
-// Failures of a bucket that its user can fix.
+// Bucket errors that the user can fix.
 var (
 	ErrUntrusted = errors.New("the server's certificate is not trusted")
 	ErrToken     = errors.New("the session token has expired or is not valid")
 )
 
-// slowest is how long one file may take: 16 MiB at 30 KiB a second.
+// requestTimeout limits the transfer of one file, including retries: 16 MiB at 30 KiB/s.
 const slowest = 10 * time.Minute
 
-// NewBucket asks the server for nothing yet.
+// NewBucket validates the options and returns the backend. It does not contact the server.
 func NewBucket(options BucketOptions) (*Bucket, error) {
 	text := strings.TrimPrefix(options.URL, "s3:")
 	if !strings.Contains(text, "://") {
 		text = "https://" + text
 	}
 	u, err := url.Parse(text)
-	if err != nil { // its text may quote a part of a password
+	if err != nil { // err may quote part of a password
 		return nil, fmt.Errorf("bucket %q: this is not a valid URL", "s3:"+redact.URL(text))
 	}
 	bucket, prefix, _ := strings.Cut(strings.Trim(u.Path, "/"), "/")
@@ -94,7 +94,8 @@ func NewBucket(options BucketOptions) (*Bucket, error) {
 		Creds:     credentials.NewStaticV4(options.AccessKey, options.SecretKey, options.SessionToken),
 		Secure:    u.Scheme == "https",
 		Transport: transport,
-		// It would rewind a body that the connection of its last attempt may still read.
+		// A retry by minio would rewind a body that the previous attempt's connection may still be
+		// reading.
 		MaxRetries: 1,
 	}
 	if err := b.signFor(options.Region); err != nil {
@@ -112,7 +113,7 @@ func bucketTransport(secure bool, ca string) (*http.Transport, error) {
 		return transport, err
 	}
 	roots, err := x509.SystemCertPool()
-	if err != nil { // a host may have none
+	if err != nil { // a host may have no system roots
 		roots = x509.NewCertPool()
 	}
 	if !roots.AppendCertsFromPEM([]byte(ca)) {
@@ -122,7 +123,7 @@ func bucketTransport(secure bool, ca string) (*http.Transport, error) {
 	return transport, nil
 }
 
-// signFor has the following requests signed for a region.
+// setRegion makes subsequent requests use a signature for region.
 func (b *Bucket) signFor(region string) error {
 	options := b.options
 	options.Region = region
@@ -133,8 +134,8 @@ func (b *Bucket) signFor(region string) error {
 	return err
 }
 
-// inRegion makes a request, and repeats it once if the server says that the bucket is in
-// another region. AWS_REGION is its user's default, not a fact about this bucket.
+// inRegion sends a request, and repeats it once if the server reports that the bucket is in another
+// region. AWS_REGION is only the user's default and may not apply to this bucket.
 func (b *Bucket) inRegion(ctx context.Context, request func(ctx context.Context) error) error {
 	used := b.client.Load().region
 	err := request(ctx)
@@ -143,13 +144,13 @@ func (b *Bucket) inRegion(ctx context.Context, request func(ctx context.Context)
 	switch {
 	case wrong && answer.Region != "" && answer.Region != used && b.signFor(answer.Region) == nil:
 		return request(ctx)
-	case answer.Code == minio.AuthorizationHeaderMalformed && answer.Region == "" && used != "" && b.signFor("") == nil: // the server is asked
+	case answer.Code == minio.AuthorizationHeaderMalformed && answer.Region == "" && used != "" && b.signFor("") == nil: // discover the region
 		return request(ctx)
 	}
 	return err
 }
 
-// try makes a request until the server has answered it, or a number of times.
+// withRetry repeats a request while the server is unreachable or busy, up to b.attempts times.
 func (b *Bucket) try(ctx context.Context, request func(ctx context.Context) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, slowest)
 	defer cancel()
@@ -170,7 +171,7 @@ func (b *Bucket) try(ctx context.Context, request func(ctx context.Context) erro
 
 func (b *Bucket) String() string { return b.url }
 
-// Prepare makes the bucket if it is not there.
+// Prepare creates the bucket if it does not exist.
 func (b *Bucket) Prepare(ctx context.Context, _ []string) error {
 	return b.try(ctx, func(ctx context.Context) error {
 		there, err := b.client.Load().BucketExists(ctx, b.bucket)
@@ -181,7 +182,7 @@ func (b *Bucket) Prepare(ctx context.Context, _ []string) error {
 	})
 }
 
-// Put puts an object in one request.
+// Put uploads an object in a single request.
 func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
 	return b.try(ctx, func(ctx context.Context) error {
 		options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, ContentType: "application/octet-stream"}
@@ -202,7 +203,7 @@ func (b *Bucket) Get(ctx context.Context, name string, offset, length int64) (da
 	err = b.try(ctx, func(ctx context.Context) error {
 		body, _, _, err := b.client.Load().GetObject(ctx, b.bucket, b.prefix+name, options)
 		if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
-			data = nil // offset is at the end
+			data = nil // offset is at or past the end
 			return nil
 		}
 		if err != nil {
@@ -217,12 +218,12 @@ func (b *Bucket) Get(ctx context.Context, name string, offset, length int64) (da
 	return data, nil
 }
 
-// List tells of objects.
+// List calls each for every object below prefix.
 func (b *Bucket) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
 	var objects []minio.ObjectInfo
 	if err := b.try(ctx, func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
-		defer cancel() // ends the goroutine that asks for more
+		defer cancel() // stops minio's paging goroutine
 		objects = objects[:0]
 		for object := range b.client.Load().Client.ListObjects(ctx, b.bucket, minio.ListObjectsOptions{Prefix: b.prefix + prefix, Recursive: true}) {
 			if object.Err != nil {
@@ -253,8 +254,8 @@ func (b *Bucket) Remove(ctx context.Context, name string) error {
 	return err
 }
 
-// explain gives a server's errors their meaning for a repository. What is none of the
-// server's words comes from the way there.
+// translateError maps an S3 error to this package's errors. An error that is not a response from
+// the server is a network failure.
 func (b *Bucket) explain(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
@@ -290,14 +291,14 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 	return fmt.Errorf("%s: %w", b.url, err)
 }
 
-// refused is a request that the access key is not good for.
+// accessDeniedError wraps an S3 AccessDenied response so that it matches fs.ErrPermission.
 type refused struct{ error }
 
 func (r refused) Unwrap() error        { return r.error }
 func (r refused) Is(target error) bool { return target == fs.ErrPermission }
 
-// isBusy says whether the server will take the same request later. Some say so by a word that
-// is for mistakes of the client.
+// isBusy reports whether the same request may succeed later. Some servers signal overload with a
+// 4xx status.
 func isBusy(answer minio.ErrorResponse) bool {
 	switch answer.StatusCode {
 	case http.StatusRequestTimeout, http.StatusTooManyRequests:

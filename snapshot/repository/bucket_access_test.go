@@ -15,7 +15,8 @@ import (
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 )
 
-// TestBucketAccess: a server with a private CA wants a session token, and its own region.
+// TestBucketAccess checks access to a server that has a private CA and requires a session token and
+// a specific region.
 func TestBucketAccess(t *testing.T) {
 	backend := s3mem.New()
 	must(t, backend.CreateBucket("backups"))

@@ -87,7 +87,8 @@ func bucketHasMoreFiles(t *testing.T, s *server) {
 	must(t, b.Remove(t.Context(), "packs/none"))
 }
 
-// TestReadingOnAsksLessOften: each answer may take a while.
+// TestReadaheadSavesRequests checks that sequential reads fetch several frames per request, and
+// that random reads need one request each.
 func TestReadingOnAsksLessOften(t *testing.T) {
 	t.Parallel()
 	s := newServer(t)
@@ -112,7 +113,7 @@ func TestReadingOnAsksLessOften(t *testing.T) {
 	}
 }
 
-// TestBucketGoesAway has a server fail in several ways, amid a snapshot.
+// TestBucketOutage checks several kinds of server failure during a snapshot.
 func TestBucketGoesAway(t *testing.T) { t.Parallel(); bucketGoesAway(t, newServer(t)) }
 
 func bucketGoesAway(t *testing.T, s *server) {
@@ -130,7 +131,7 @@ func bucketGoesAway(t *testing.T, s *server) {
 	second := keep(t, r, &first, noise(2, 20<<20), nil)
 	w := got(r.Begin(t.Context(), &second))(t)
 	must(t, w.Stream(t.Context(), "disk", 10<<20, BytesSource(noise(3, 10<<20)), nil))
-	s.set(func(w http.ResponseWriter, _ *http.Request) bool { // the cable is pulled
+	s.set(func(w http.ResponseWriter, _ *http.Request) bool { // every connection is dropped
 		conn, _, err := w.(http.Hijacker).Hijack()
 		if err == nil {
 			conn.Close()
@@ -143,7 +144,7 @@ func bucketGoesAway(t *testing.T, s *server) {
 	if err := w.Abort(); !errors.Is(err, ErrAway) {
 		t.Errorf("abort: %v", err)
 	}
-	s.set(func(w http.ResponseWriter, r *http.Request) bool { // bodies end early
+	s.set(func(w http.ResponseWriter, r *http.Request) bool { // response bodies are truncated
 		if r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/packs/") {
 			w.Header().Set("Content-Length", "1000000")
 			_, _ = w.Write([]byte("short"))

@@ -11,7 +11,7 @@ import (
 	"vmctl/snapshot/repository/s3test"
 )
 
-// TestServerInUse does what follows with a server that people use.
+// TestRealS3Server runs the bucket tests against a real S3 server.
 func TestServerInUse(t *testing.T) {
 	t.Parallel()
 	real, err := s3test.Start(t.Context(), t.TempDir(), s3test.Here())
@@ -20,7 +20,7 @@ func TestServerInUse(t *testing.T) {
 	target := got(url.Parse(real.URL))(t)
 	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
 		r.SetURL(target)
-		r.Out.Host = r.In.Host // which is signed
+		r.Out.Host = r.In.Host // the signature covers the Host header
 	}}
 	for name, test := range map[string]func(*testing.T, *server){"keeps": bucketKeeps, "many-files": bucketHasMoreFiles, "goes-away": bucketGoesAway, "wrong-key": bucketRefuses} {
 		t.Run(name, func(t *testing.T) { test(t, before(t, name, proxy)) })

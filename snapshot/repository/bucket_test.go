@@ -16,15 +16,15 @@ import (
 	"vmctl/snapshot/repository/s3test"
 )
 
-// server is an S3 server on loopback, and what stands before it.
+// s3Server is an S3 server on loopback, with a hook that can intercept requests.
 type server struct {
 	*httptest.Server
-	name     string // of its bucket
+	name     string // of the bucket
 	requests atomic.Int64
 	before   atomic.Pointer[func(w http.ResponseWriter, r *http.Request) (answered bool)]
 }
 
-// newServer has its files in memory.
+// newS3Server starts a server that stores its objects in memory.
 func newServer(t *testing.T) *server { return before(t, "backups", gofakes3.New(s3mem.New()).Server()) }
 
 func before(t *testing.T, name string, handler http.Handler) *server {
@@ -46,7 +46,8 @@ func (s *server) bucket(t *testing.T) *Bucket {
 	return got(NewBucket(BucketOptions{URL: "s3:" + s.URL + "/" + s.name + "/site", AccessKey: s3test.AccessKey, SecretKey: s3test.SecretKey, Region: s3test.Region, Attempts: 3}))(t)
 }
 
-// TestBucketIsBusy: a server that wants to be asked later is, whatever its word for that.
+// TestBucketIsBusy checks that a request is retried for each way in which a server can signal
+// overload.
 func TestBucketIsBusy(t *testing.T) {
 	t.Parallel()
 	s := newServer(t)

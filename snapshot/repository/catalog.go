@@ -11,32 +11,34 @@ import (
 	"time"
 )
 
-// The catalog says which records a repository should have. Every change is a new file with a random
-// name, so that hosts need no lock and no encryption key is used twice. Prune merges the files.
-// Versions of vmctl without a catalog ignore the directory.
+// The catalog lists the records that a repository should have. Every change is a new file with a
+// random name, so hosts need no mutual exclusion and no encryption key is used twice. Prune merges
+// the files. Versions of vmctl without a catalog ignore the directory.
 const (
 	catalogDir      = "catalog/"
 	mostCatalogFile = 256 << 20
 )
 
-// Entry is what the catalog knows of a snapshot.
+// CatalogEntry describes a snapshot in the catalog.
 type Entry struct {
-	ID    string    `json:"id"` // the record's name
+	ID    string    `json:"id"` // the record's file name
 	Guest string    `json:"guest,omitempty"`
 	Label string    `json:"label,omitempty"` // see Options.Label
 	Time  time.Time `json:"time,omitzero"`
 	Parts []Part    `json:"parts,omitempty"`
-	// Lost marks a removal that has accepted a loss. Prune withdraws it if the record is back.
+	// Lost marks a removal that accepts a loss. Prune withdraws the removal if the record
+	// reappears.
 	Lost bool `json:"lost,omitempty"`
 }
 
 // catalogFile is the content of one catalog file.
 type catalogFile struct {
 	Added   []Entry `json:"added,omitempty"`
-	Removed []Entry `json:"removed,omitempty"` // on purpose, or accepted as lost
-	// Packs are accounted for: the catalog lists every record that needed them at that time.
+	Removed []Entry `json:"removed,omitempty"` // removed on purpose, or accepted as lost
+	// Packs lists the packs that are accounted for: the catalog has every record that referenced
+	// them when this file was written.
 	Packs []string `json:"packs,omitempty"`
-	// Incomplete are records whose missing blocks were accepted as lost.
+	// Incomplete lists the records whose missing blocks were accepted as lost.
 	Incomplete []string `json:"incomplete,omitempty"`
 	// Audited is set by a host that has accounted for all packs of the repository.
 	Audited time.Time `json:"audited,omitzero"`
@@ -71,10 +73,10 @@ func (r *Repository) entryOf(s Snapshot) Entry {
 	return e
 }
 
-// readCatalog reads the files that it has not read before. A damaged file counts as empty: the packs
-// that it accounted for are audited again.
+// readCatalog returns the current catalog, reading only the files that are not cached. A damaged
+// file counts as empty, so the packs that it accounted for are audited again.
 func (r *Repository) readCatalog(ctx context.Context) (c catalog, err error) {
-	const attempts = 5 // a prune may merge the files meanwhile
+	const attempts = 5 // a concurrent prune may merge the files
 	for attempt := 1; ; attempt++ {
 		c, err = r.readCatalogOnce(ctx)
 		if attempt == attempts || !errors.Is(err, ErrNotFound) {
@@ -94,7 +96,7 @@ func (r *Repository) readCatalogOnce(ctx context.Context) (catalog, error) {
 		return c, err
 	}
 	r.mu.RLock()
-	cached := r.changes // replaced, never changed
+	cached := r.changes // the map is replaced, never modified
 	r.mu.RUnlock()
 	changes := make([]*catalogFile, len(c.files))
 	if err := r.parallel(ctx, most, len(c.files), func(i int) error {
@@ -151,7 +153,7 @@ func (c *catalog) apply(one *catalogFile) {
 	}
 }
 
-// unlisted returns entries for the snapshots that the catalog does not know.
+// unlisted returns entries for the snapshots that the catalog lacks.
 func (r *Repository) unlisted(c catalog, snapshots []Snapshot) (entries []Entry) {
 	for _, s := range snapshots {
 		if c.added[s.ID].ID == "" && c.removed[s.ID].ID == "" {
@@ -161,8 +163,8 @@ func (r *Repository) unlisted(c catalog, snapshots []Snapshot) (entries []Entry)
 	return entries
 }
 
-// putCatalogFile adds a file to the catalog. In a full place it uses the reserve, because no snapshot could
-// be removed otherwise.
+// putCatalogFile adds a file to the catalog. If the backend is full, it frees the reserve file,
+// because no snapshot could be removed otherwise.
 func (r *Repository) putCatalogFile(ctx context.Context, c catalogFile) error {
 	data, err := json.Marshal(c)
 	if err != nil {
@@ -177,8 +179,8 @@ func (r *Repository) putCatalogFile(ctx context.Context, c catalogFile) error {
 	return err
 }
 
-// catalogWriter lists what a writer has put: its packs, its record if it has one, and any records of
-// versions without a catalog.
+// catalogWriterOutput adds a writer's packs to the catalog. After a commit it also adds the
+// writer's record and any records from vmctl versions without a catalog.
 func (r *Repository) catalogWriter(ctx context.Context, packs []packID, committed bool) error {
 	if !r.options.Catalog || !committed && len(packs) == 0 {
 		return nil
@@ -198,8 +200,9 @@ func (r *Repository) catalogWriter(ctx context.Context, packs []packID, committe
 	return r.putCatalogFile(ctx, next)
 }
 
-// removeListed lists the removal of a snapshot, and then removes its record. In a place without any room
-// the record goes first; a crash in between looks like a loss, which is safe.
+// removeCatalogued adds the removal of a snapshot to the catalog and then deletes its record. If
+// the backend is completely full, the record is deleted first; a crash in between looks like a
+// loss, which is safe.
 func (r *Repository) removeListed(ctx context.Context, id string) error {
 	s, err := r.Get(ctx, id)
 	if err != nil && !errors.Is(err, ErrDamaged) {
@@ -218,8 +221,8 @@ func (r *Repository) removeListed(ctx context.Context, id string) error {
 	return r.putCatalogFile(ctx, removal)
 }
 
-// mergeCatalog replaces the files of c by one, without the packs that are gone. rewritten are the packs
-// that the prune has made.
+// mergeCatalog replaces the files of c with a single file that omits the deleted packs. rewritten
+// lists the packs that the prune has created.
 func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []packID) error {
 	_, present, err := r.readRecords(ctx)
 	if err != nil {
@@ -242,7 +245,8 @@ func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []pa
 		}
 	}
 	for id, e := range c.removed {
-		// A removal is kept while its record is there, or a file that lists it may survive a crash below.
+		// Retain a removal while its record exists, or while a file that lists the record could
+		// survive a crash below.
 		if present[id] || c.added[id].ID != "" {
 			merged.Removed = append(merged.Removed, Entry{ID: id, Lost: e.Lost})
 		}
@@ -253,14 +257,14 @@ func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []pa
 		}
 	}
 	if err := r.putCatalogFile(ctx, merged); errors.Is(err, ErrFull) {
-		return nil // the files that are there say the same
+		return nil // the unmerged files are equivalent
 	} else if err != nil {
 		return err
 	}
 	return r.parallel(ctx, most, len(c.files), func(i int) error { return r.place.Remove(ctx, c.files[i]) })
 }
 
-// readRecords returns the snapshots that can be read, and the names of all records, damaged ones too.
+// readRecords returns the readable snapshots and the names of all records, including damaged ones.
 func (r *Repository) readRecords(ctx context.Context) (snapshots []Snapshot, present map[string]bool, err error) {
 	snapshots, err = r.Snapshots(ctx)
 	present = map[string]bool{}

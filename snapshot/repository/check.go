@@ -10,24 +10,24 @@ import (
 	"syscall"
 )
 
-// Checked is what a Check has found.
+// CheckResult is the result of Check.
 type Checked struct {
 	Snapshots int
 	Packs     int
-	Bytes     int64 // that were read to see whether they are right
-	Damaged   int   // blocks that are needed, and of which a pack is damaged or gone
-	Healed    int   // of those: there is a good copy again
-	// Broken are the parts of snapshots that cannot be read whole, as "ID name", and
-	// records. The next snapshot of the same guest may heal them.
+	Bytes     int64 // read to verify the packs
+	Damaged   int   // referenced blocks in a damaged or missing pack
+	Healed    int   // damaged blocks that have a good copy again
+	// Broken lists the snapshot parts that cannot be read completely, as "ID name", and the errors
+	// of unreadable records. The guest's next snapshot may repair such parts.
 	Broken []string
-	// ReadOnly: nothing could be written to the place, so nothing was healed.
+	// ReadOnly reports that the backend is not writable, so nothing was repaired.
 	ReadOnly bool
 }
 
-// Check looks whether every snapshot can be read: whether all its blocks are there, and
-// with all, whether they are right, which reads everything. What is damaged is taken
-// from another copy, also of one in others; nothing new will rely on a damaged pack. A place
-// that can only be read is looked at all the same.
+// Check verifies that all blocks of every snapshot are present. If readData is set, it also reads
+// every pack and verifies the hashes. Damaged blocks are repaired from another copy in this
+// repository or in others, and no new snapshot will reference a damaged pack. A read-only backend
+// is checked without repairs.
 func (r *Repository) Check(ctx context.Context, all bool, others ...*Repository) (Checked, error) {
 	w := r.newWriter(ctx, nil)
 	if err := r.putNotice(ctx, &w.mark); errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission) {
@@ -42,10 +42,12 @@ func (r *Repository) Check(ctx context.Context, all bool, others ...*Repository)
 	return c.found, nil
 }
 
-// looks is how often a place that can only be read is looked at anew because others prune it.
+// maxUnlockedAttempts limits how often a check or audit without a lock runs because another host is
+// pruning.
 const looks = 3
 
-// look is Check without a mark, which would keep what is looked at from being pruned.
+// checkReadOnly is Check without a lock. A concurrent prune can then remove packs, so it starts
+// over if it finds damage and packs have disappeared.
 func (r *Repository) look(ctx context.Context, all bool) (found Checked, err error) {
 	for range looks {
 		c := checker{r: r, bad: map[Hash]bool{}, lost: map[Hash]bool{}, healed: map[Hash]bool{}, found: Checked{ReadOnly: true}}
@@ -69,22 +71,23 @@ func (r *Repository) look(ctx context.Context, all bool) (found Checked, err err
 	return found, nil
 }
 
-// packsAtOnce is how many packs are looked at at a time; each takes some 32 MiB.
+// maxParallelPackChecks is how many packs are verified concurrently. Each takes about 32 MiB of
+// memory.
 const packsAtOnce = 3
 
 type checker struct {
 	r      *Repository
 	others []*Repository
-	w      *Writer // its mark keeps what is looked at; nil: nothing can be written
-	packer *packer // of blocks that were healed
+	w      *Writer // holds the lock against pruning; nil if read-only
+	packer *packer // takes the repaired blocks
 	sizes  map[packID]int64
 	found  Checked
-	bad    map[Hash]bool // blocks that are damaged somewhere
-	lost   map[Hash]bool // blocks that cannot be had any more
-	healed map[Hash]bool // blocks that were put again
+	bad    map[Hash]bool // blocks with a damaged copy
+	lost   map[Hash]bool // blocks without a readable copy
+	healed map[Hash]bool // blocks that were stored again
 
 	adopted   []indexed
-	published int // of the packer's packs
+	published int // number of the packer's packs already indexed
 }
 
 func (c *checker) check(ctx context.Context, all bool) error {
@@ -103,7 +106,7 @@ func (c *checker) check(ctx context.Context, all bool) error {
 		}
 	}
 	c.r.mu.Lock()
-	clear(c.r.records) // to read them, too
+	clear(c.r.records) // force the records to be read too
 	c.r.changes = nil
 	c.r.mu.Unlock()
 	snapshots, err := c.r.Snapshots(ctx)
@@ -131,7 +134,7 @@ func (c *checker) check(ctx context.Context, all bool) error {
 	return c.publish(ctx)
 }
 
-// alive keeps others from giving the check up.
+// keepAlive refreshes the check's lock so that other processes do not consider it stale.
 func (c *checker) alive(ctx context.Context) error {
 	if c.w == nil {
 		return ctx.Err()
@@ -139,7 +142,7 @@ func (c *checker) alive(ctx context.Context) error {
 	return c.w.alive(ctx)
 }
 
-// publish makes what was healed, and packs that no index had, known to all.
+// publish writes an index for the repaired blocks and the adopted packs.
 func (c *checker) publish(ctx context.Context) error {
 	if c.w == nil {
 		return nil
@@ -160,7 +163,7 @@ func (c *checker) publish(ctx context.Context) error {
 	return c.r.know(files, packs)
 }
 
-// packs reads every pack, and says durably which are damaged.
+// verifyPacks reads every pack and records the damaged packs in a notice.
 func (c *checker) packs(ctx context.Context, seen survey) error {
 	r := c.r
 	known := map[packID]bool{}
@@ -185,7 +188,7 @@ func (c *checker) packs(ctx context.Context, seen survey) error {
 			return err
 		}
 		read, bad, err := c.pack(ctx, p)
-		if err == nil && len(bad) > 0 { // a cable may be the cause: what is bad must be so twice
+		if err == nil && len(bad) > 0 { // read again to rule out a transfer error
 			read, bad, err = c.pack(ctx, p)
 		}
 		mu.Lock()
@@ -218,7 +221,7 @@ func (c *checker) packs(ctx context.Context, seen survey) error {
 	return nil
 }
 
-// pack reads one, and returns the blocks that are damaged in it.
+// verifyPack reads a pack and returns its damaged blocks.
 func (c *checker) pack(ctx context.Context, p indexed) (read int64, bad []Hash, err error) {
 	data, err := get(ctx, c.r.place, p.id.file(), 0, mostPack)
 	if err != nil && !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) {
@@ -240,7 +243,8 @@ func (c *checker) pack(ctx context.Context, p indexed) (read int64, bad []Hash, 
 	return int64(len(data)), bad, err
 }
 
-// part looks for every block of a part, heals what can be, and says whether it is whole.
+// checkPart checks every block of a part, repairs what it can, and reports whether the part is
+// intact.
 func (c *checker) part(ctx context.Context, p Part) (whole bool, err error) {
 	whole = true
 	visit := func(h Hash, length, kind int) {
@@ -261,7 +265,7 @@ func (c *checker) part(ctx context.Context, p Part) (whole bool, err error) {
 	return whole, err
 }
 
-// block says whether a block can be had, after it was healed perhaps.
+// checkBlock reports whether a block is available, and repairs it if necessary and possible.
 func (c *checker) block(ctx context.Context, h Hash, length, kind int) (good bool, err error) {
 	if c.lost[h] {
 		return false, nil
@@ -270,7 +274,7 @@ func (c *checker) block(ctx context.Context, h Hash, length, kind int) (good boo
 	whole := c.r.table.whole(h)
 	c.r.mu.RUnlock()
 	if whole || c.healed[h] {
-		if c.bad[h] { // one copy is, another is not
+		if c.bad[h] { // one copy is good and another is damaged
 			delete(c.bad, h)
 			c.found.Damaged++
 			if c.w != nil {
@@ -290,14 +294,14 @@ func (c *checker) block(ctx context.Context, h Hash, length, kind int) (good boo
 			return false, err
 		}
 		c.healed[h] = true
-		if c.w == nil { // another copy there is right
+		if c.w == nil { // the read-only backend has a good copy
 			return true, nil
 		}
 		c.found.Healed++
 		if err := c.packer.add(h, data, kind); err != nil || kind == ofStream {
 			return true, err
 		}
-		return true, c.publish(ctx) // what is in the list is looked for next
+		return true, c.publish(ctx) // the walk reads this tree node next
 	}
 	c.lost[h] = true
 	return false, nil

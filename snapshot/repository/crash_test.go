@@ -13,14 +13,15 @@ import (
 	"vmctl/snapshot/durable/durabletest"
 )
 
-// tale is what was said of snapshots: the hash of each that Commit has returned, and of
-// those that may be there or not.
+// crashModel tracks the content hashes of the snapshots that must exist because Commit returned,
+// and of those that may exist.
 type tale struct {
 	there map[string][32]byte // by name
 	maybe map[string][32]byte
 }
 
-// tell makes, removes and prunes until something fails, as after the end of the world.
+// runWorkload creates, removes and prunes snapshots until an operation fails because of the
+// simulated crash.
 func (s *tale) tell(t *testing.T, r *Repository) error {
 	disk := noise(1, 3*blockSize)
 	disk = append(disk, make([]byte, 5*blockSize)...)
@@ -77,7 +78,8 @@ func (s *tale) tell(t *testing.T, r *Repository) error {
 	return nil
 }
 
-// verify says whether there is what must be, whole, and nothing else.
+// verify checks that all committed snapshots exist and are intact, and that there are no unexpected
+// ones.
 func (s *tale) verify(t *testing.T, r *Repository) error {
 	all, err := r.Snapshots(t.Context())
 	if err != nil {
@@ -104,8 +106,8 @@ func (s *tale) verify(t *testing.T, r *Repository) error {
 	return nil
 }
 
-// TestCrashAtEveryChange ends the world at every change of a file, and looks at what
-// several power cuts may leave: all that was kept is there, and work goes on.
+// TestCrashAtEveryChange simulates a crash at every file operation, each with several outcomes of a
+// power failure. All committed snapshots must survive, and the repository must remain usable.
 func TestCrashAtEveryChange(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -136,7 +138,8 @@ func TestCrashAtEveryChange(t *testing.T) {
 	}
 }
 
-// afterwards opens what was left, by another process, and goes on.
+// checkRecovery opens the crashed repository as another process, verifies it, and then writes,
+// prunes and checks it.
 func (s *tale) afterwards(t *testing.T, root string) error {
 	r, err := Open(t.Context(), &Directory{Path: root}, Options{Alone: true})
 	if err != nil {
@@ -152,7 +155,7 @@ func (s *tale) afterwards(t *testing.T, root string) error {
 	if err != nil {
 		return err
 	}
-	disk := noise(1, 4*blockSize) // has blocks that a dead writer may have left
+	disk := noise(1, 4*blockSize) // shares blocks with what the crashed writer may have left
 	if err := w.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil); err != nil {
 		return err
 	}

@@ -16,16 +16,17 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// Directory is a place on a file system: of this host, a share, a disk that is there on
-// Mondays. Its directories are made by Prepare alone, so that nothing can be written
-// into the empty directory on which it is usually mounted.
+// Directory is a Backend on a local file system, a network share or a removable disk. Its
+// directories are created only by Prepare or inside an existing repository, so nothing is written
+// into an empty mount point.
 type Directory struct {
 	Path string
-	// Spare is how many bytes are left free for others; ErrFull is said before.
+	// Reserve is the number of bytes to leave free. Put returns ErrFull for a pack that would use
+	// them.
 	Spare int64
-	// Leave, if set, says that in place of Spare, of a file system of so many bytes.
+	// ReserveFor, if set, replaces Reserve with a value computed from the file system's total size.
 	Leave func(total int64) int64
-	// Files is for tests.
+	// Files lets tests intercept file operations.
 	Files durable.Files
 }
 
@@ -39,7 +40,7 @@ func (d *Directory) path(name string) (string, error) {
 	return filepath.Join(d.Path, name), nil
 }
 
-// Prepare makes the directories.
+// Prepare creates the directories.
 func (d *Directory) Prepare(ctx context.Context, directories []string) error {
 	return d.do(ctx, func() error {
 		for _, name := range directories {
@@ -55,14 +56,14 @@ func (d *Directory) Prepare(ctx context.Context, directories []string) error {
 	})
 }
 
-// Put writes the file beside its name first.
+// Put writes a temporary file, syncs it and renames it into place.
 func (d *Directory) Put(ctx context.Context, name string, data []byte) error {
 	path, err := d.path(name)
 	if err != nil {
 		return err
 	}
 	return d.do(ctx, func() error {
-		if strings.HasPrefix(name, packsDir) { // the others are small, and needed to remove packs
+		if strings.HasPrefix(name, packsDir) { // other files are small, and needed to remove packs
 			if err := d.room(int64(len(data))); err != nil {
 				return err
 			}
@@ -88,7 +89,7 @@ func (d *Directory) write(ctx context.Context, path string, data []byte) error {
 				return err
 			}
 		}
-		return errors.Join(file.Sync(), ctx.Err()) // who has given up must not find it later
+		return errors.Join(file.Sync(), ctx.Err()) // a cancelled Put must not create the file later
 	})
 	if err != nil {
 		return err
@@ -96,8 +97,8 @@ func (d *Directory) write(ctx context.Context, path string, data []byte) error {
 	return errors.Join(file.Close(), d.Files.SyncDir(filepath.Dir(path)))
 }
 
-// there says whether a repository is: what is mounted at times looks like an empty
-// directory when it is not.
+// hasRepository reports whether the header or its copy exists. An unmounted disk looks like an
+// empty directory.
 func (d *Directory) there() bool {
 	_, err := os.Stat(filepath.Join(d.Path, headerFile))
 	if err != nil {
@@ -106,7 +107,7 @@ func (d *Directory) there() bool {
 	return err == nil
 }
 
-// room says whether length more bytes leave others what they shall have.
+// checkSpace returns ErrFull if length more bytes would use the reserved free space.
 func (d *Directory) room(length int64) error {
 	if d.Spare <= 0 && d.Leave == nil {
 		return nil
@@ -125,13 +126,13 @@ func (d *Directory) room(length int64) error {
 	return nil
 }
 
-// Get reads a part of a file.
+// Get reads a range of a file.
 func (d *Directory) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
 	path, err := d.path(name)
 	if err != nil {
 		return nil, err
 	}
-	var data []byte // a result with a name would be written below, too, while calls go on
+	var data []byte // not a named result: the goroutine may outlive Get
 	err = d.do(ctx, func() error {
 		file, err := os.Open(path)
 		if err != nil {
@@ -156,7 +157,9 @@ func (d *Directory) Get(ctx context.Context, name string, offset, length int64) 
 	return data, nil
 }
 
-// List tells of regular files. It leaves out no link that stands for some: a prune would remove what they need.
+// List calls each for every regular file below prefix. It fails on a symbolic link that may replace
+// repository files: if the link were skipped, a prune would remove the data that those files
+// reference.
 func (d *Directory) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
 	root, err := d.path(prefix)
 	if err != nil {
@@ -167,7 +170,7 @@ func (d *Directory) List(ctx context.Context, prefix string, each func(name stri
 		size int64
 	}
 	var files []file
-	root += "/" // so it may be a link
+	root += "/" // follow root if it is a symbolic link
 	if err := d.do(ctx, func() error {
 		var found []file
 		err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
@@ -185,7 +188,7 @@ func (d *Directory) List(ctx context.Context, prefix string, each func(name stri
 			}
 			info, err := entry.Info()
 			if errors.Is(err, fs.ErrNotExist) {
-				return nil // removed meanwhile
+				return nil // removed concurrently
 			}
 			if err != nil {
 				return err
@@ -207,7 +210,7 @@ func (d *Directory) List(ctx context.Context, prefix string, each func(name stri
 	return nil
 }
 
-// Remove removes a file, durably.
+// Remove removes a file durably.
 func (d *Directory) Remove(ctx context.Context, name string) error {
 	path, err := d.path(name)
 	if err != nil {
@@ -225,11 +228,11 @@ func (d *Directory) Remove(ctx context.Context, name string) error {
 	return err
 }
 
-// hung is how long a system call may go on that nobody waits for any more.
+// cancelGracePeriod is how long do still waits for its system calls after the context is done.
 const hung = 5 * time.Second
 
-// do makes system calls in a goroutine: those on a share whose server is silent do not
-// end, and then the caller must be able to. What such a one does later is of no harm.
+// do runs calls in a goroutine, so that the caller can return although system calls hang on an
+// unresponsive share. An abandoned call that completes later is harmless.
 func (d *Directory) do(ctx context.Context, calls func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -249,7 +252,7 @@ func (d *Directory) do(ctx context.Context, calls func() error) error {
 	}
 }
 
-// explain gives errors of the system their meaning for a repository.
+// translateError maps a system error to this package's errors.
 func (d *Directory) explain(err error) error {
 	if err == nil {
 		return nil

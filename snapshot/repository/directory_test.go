@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// TestPruneWithLinks loses nothing where a part was moved, and a symbolic link left for it.
+// TestPruneWithLinks checks that a prune loses no data if parts of the repository were moved and
+// replaced by symbolic links.
 func TestPruneWithLinks(t *testing.T) {
 	t.Parallel()
 	for pattern, followed := range map[string]bool{"snapshots": true, "packs": true, "index": true, "snapshots/*": false, "packs/?": false} {

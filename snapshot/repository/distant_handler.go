@@ -10,10 +10,10 @@ import (
 	"strings"
 )
 
-// mostFile is larger than any file of a repository.
+// maxRemoteFileSize limits one upload or download. It is larger than any file of a repository.
 const mostFile = 64 << 20
 
-// Handler serves a place to another host.
+// NewBackendHandler returns an HTTP handler that serves backend to a RemoteBackend on another host.
 func Handler(place Place) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name := strings.TrimPrefix(r.URL.Path, "/")
@@ -65,7 +65,7 @@ func distantGet(w http.ResponseWriter, r *http.Request, place Place, name string
 	_, _ = w.Write(data)
 }
 
-// distantList writes a line a file, and an empty one at the end.
+// serveList writes one line per file, and then a line with an empty name to mark the end.
 func distantList(w http.ResponseWriter, r *http.Request, place Place, prefix string) {
 	out, begun := bufio.NewWriter(w), false
 	err := place.List(r.Context(), prefix, func(name string, size int64) error {
@@ -77,7 +77,7 @@ func distantList(w http.ResponseWriter, r *http.Request, place Place, prefix str
 		if !begun {
 			fail(w, err)
 		}
-		return // incomplete, as the other end sees
+		return // the client notices the missing end marker
 	}
 	_, _ = fmt.Fprint(out, "0 \n")
 	_ = out.Flush()

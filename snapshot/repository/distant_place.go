@@ -14,23 +14,23 @@ import (
 	"time"
 )
 
-// DistantPlace is a repository.Place on another host.
+// RemoteBackend is a Backend on another host, accessed over HTTP.
 type DistantPlace struct {
 	client *http.Client
 	name   string
 }
 
-// NewPlace reaches the handler of the host with this name through transport.
+// NewRemoteBackend returns a backend that reaches the named node's handler through transport.
 func NewPlace(name string, transport http.RoundTripper) *DistantPlace {
 	return &DistantPlace{&http.Client{Transport: transport}, name}
 }
 
 func (p *DistantPlace) String() string { return "node " + p.name }
 
-// failures are the errors that the other end tells of, by their status.
+// errorsByStatus maps HTTP status codes to the errors that they carry between the hosts.
 var failures = map[int]error{http.StatusNotFound: ErrNotFound, http.StatusInsufficientStorage: ErrFull, http.StatusBadGateway: ErrAway}
 
-// do makes a request about a file or directory. Whoever gets the answer closes it.
+// do sends a request for a file or directory. The caller must close the returned body.
 func (p *DistantPlace) do(ctx context.Context, method, name string, query url.Values, body []byte) (io.ReadCloser, error) {
 	to := url.URL{Scheme: "http", Host: "node", Path: "/" + name, RawQuery: query.Encode()}
 	request, err := http.NewRequestWithContext(ctx, method, to.String(), bytes.NewReader(body))
@@ -38,7 +38,7 @@ func (p *DistantPlace) do(ctx context.Context, method, name string, query url.Va
 		return nil, err
 	}
 	response, err := p.client.Do(request)
-	if errors.Is(err, io.EOF) { // to who reads a stream, that is the end of its data
+	if errors.Is(err, io.EOF) { // a stream reader would take io.EOF for the end of the data
 		err = io.ErrUnexpectedEOF
 	}
 	if err != nil {
@@ -55,11 +55,11 @@ func (p *DistantPlace) do(ctx context.Context, method, name string, query url.Va
 	return nil, fmt.Errorf("%s: %s: %s", p, response.Status, strings.TrimSpace(string(text)))
 }
 
-// Prepare does nothing: the other host has made its own repository.
+// Prepare does nothing, because the other host creates its own repository.
 func (p *DistantPlace) Prepare(context.Context, []string) error { return nil }
 
-// Put implements repository.Place. It rests for as long as it took: others need the way to
-// the other host more.
+// Put implements Backend. It then sleeps for as long as the upload took, to leave bandwidth for
+// more urgent traffic between the hosts.
 func (p *DistantPlace) Put(ctx context.Context, name string, data []byte) error {
 	began := time.Now()
 	answer, err := p.do(ctx, http.MethodPut, name, nil, data)
@@ -75,7 +75,7 @@ func (p *DistantPlace) Put(ctx context.Context, name string, data []byte) error 
 	return answer.Close()
 }
 
-// Get implements repository.Place.
+// Get implements Backend.
 func (p *DistantPlace) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
 	query := url.Values{"offset": {strconv.FormatInt(offset, 10)}, "length": {strconv.FormatInt(length, 10)}}
 	answer, err := p.do(ctx, http.MethodGet, name, query, nil)
@@ -93,7 +93,7 @@ func (p *DistantPlace) Get(ctx context.Context, name string, offset, length int6
 	return data, nil
 }
 
-// List implements repository.Place.
+// List implements Backend.
 func (p *DistantPlace) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
 	answer, err := p.do(ctx, http.MethodGet, prefix, url.Values{"list": {"true"}}, nil)
 	if err != nil {
@@ -120,7 +120,7 @@ func (p *DistantPlace) List(ctx context.Context, prefix string, each func(name s
 	return nil
 }
 
-// Remove implements repository.Place.
+// Remove implements Backend.
 func (p *DistantPlace) Remove(ctx context.Context, name string) error {
 	answer, err := p.do(ctx, http.MethodDelete, name, nil, nil)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 
 var distantRandom = seedtest.New()
 
-// via sends all requests to a test server, which may be cut off.
+// testTransport sends all requests to a test server, and can simulate a network failure.
 type via struct {
 	server *httptest.Server
 	cut    atomic.Bool
@@ -33,8 +33,9 @@ func (v *via) RoundTrip(r *http.Request) (*http.Response, error) {
 	return http.DefaultTransport.RoundTrip(r)
 }
 
-// TestRepositoryElsewhere writes to the repository of another host, while that writes to it
-// as well: both read all of it, what both have is sent once, and a cut is told as such.
+// TestRemoteBackend writes to a repository both locally and over HTTP. Both sides must read
+// everything, existing blocks must not be sent again, and a network failure must be reported as
+// ErrUnreachable.
 func TestRepositoryElsewhere(t *testing.T) {
 	ctx := t.Context()
 	here := &Directory{Path: t.TempDir()}
@@ -110,12 +111,13 @@ func TestRepositoryElsewhere(t *testing.T) {
 	}
 }
 
-// hangsUp is a host that closes the connection without an answer.
+// hangupTransport simulates a host that closes the connection without a response.
 type hangsUp struct{}
 
 func (hangsUp) RoundTrip(*http.Request) (*http.Response, error) { return nil, io.EOF }
 
-// TestHangUpIsNoEnd: who reads a stream takes io.EOF for the end of its data, and writes zeroes.
+// TestHangupIsNotEOF checks that a closed connection is not reported as io.EOF, which a stream
+// reader would take for the end of the data and fill with zeroes.
 func TestHangUpIsNoEnd(t *testing.T) {
 	_, err := NewPlace("b", hangsUp{}).Get(t.Context(), "packs/0/0", 0, 1)
 	if !errors.Is(err, ErrAway) || errors.Is(err, io.EOF) {

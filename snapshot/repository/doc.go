@@ -1,62 +1,47 @@
-// Package repository keeps what belongs to guests at one instant: one store of
-// blocks, named by their hashes, for snapshots on this host and backups elsewhere.
+// Package repository implements the deduplicating, optionally encrypted block store that holds
+// local snapshots and remote backups.
 //
-// A snapshot has streams (disks, memory) and small blobs. A stream is cut into
-// blocks of one size; those that are there already are not stored again, whichever
-// snapshot or guest they came with, and those of zeroes never. docs/repository.md
-// says what the files are.
+// A snapshot consists of streams (disks, memory) and small blobs. A stream is split into fixed-size
+// blocks that are addressed by their hashes. A block is stored once, whichever snapshot or guest it
+// belongs to, and all-zero blocks are not stored at all. Blocks are compressed in frames, and
+// frames are grouped into pack files. docs/repository.md describes the file format.
 //
-// Invariants:
-//   - a snapshot is complete or absent: its record is put when all that it needs is
-//     durable, and files never change, they come and go. What no record needs is of
-//     no harm, and Prune removes it;
-//   - a writer relies only on packs that were there, whole and not doomed, after its
-//     mark was put. Prune dooms a pack first, then looks for marks, then for
-//     snapshots, and removes what neither can need. So writers and a prune may run
-//     side by side, on several hosts;
-//   - with Options.Catalog, Prune frees nothing while records or packs are missing: a
-//     record is listed after it is put, and its removal before it goes;
-//   - what an index says of a pack that is not there is nothing: an index is a copy of
-//     what stands at the end of each pack;
-//   - what a place returns is not trusted: a block has the hash that it was asked for
-//     by, or reading it fails. With a key, nothing but sizes of packs is to be seen
-//     there, nor can be altered;
-//   - memory is bounded: some 50 bytes for each block of the place, while it is open,
-//     and 150 MB for a writer on two processors, whatever the size of the streams.
+// Processes that share a repository coordinate through small files in work/, called notices. A lock
+// is a non-exclusive, expiring notice that announces a writer or a prune. Other notices list
+// condemned or damaged packs, which new snapshots must not reference.
 //
-// # Archive (files archive*.go)
+// # Invariants
 //
-// This part has the files of a repository in one file: a guest on its way to another
-// site. The file is a tar, so that nothing but `tar` is needed to look into it.
+//   - A snapshot is complete or absent: its record is written only when all its data is durable.
+//     Files outside work/ are created and removed, but never modified. Data that no record
+//     references is harmless, and Prune removes it.
+//   - A writer relies only on packs that were present, intact and not condemned after the writer
+//     took its lock. Prune first condemns a pack, then lists the locks, then the snapshots, and
+//     removes only packs that neither can need. Writers and a prune may therefore run concurrently
+//     on several hosts.
+//   - With Options.Catalog, Prune frees nothing while records or packs are missing. A record is
+//     added to the catalog after it is written, and its removal is added before it is deleted.
+//   - The index is only a copy of the directory at the end of each pack. An index entry for an
+//     absent pack is ignored.
+//   - Data from a backend is untrusted: a block matches the requested hash, or the read fails. With
+//     a key, the backend learns only the sizes of packs and cannot alter data undetected.
+//   - Memory use does not depend on the size of a stream: an open repository takes about 50 bytes
+//     per stored block, and a writer on two CPUs takes 150 MB.
 //
-// It knows names and bytes, and must not know what they are.
+// # Backends
 //
-// Invariants:
-//   - a file has its name when it is complete and durable; until then it is called
-//     NAME.part, and who broke off can go on with it;
-//   - what a writer leaves for others at work is not in the file: there are none.
+// A Backend stores named files and must not interpret their content. Directory uses a file system
+// and Bucket uses S3.
 //
-// # Bounded (files bounded*.go)
+// Archive holds a whole repository in one tar file, to carry a guest to another site; tar is the
+// only tool needed to look inside. The file is called NAME.part until it is complete and durable,
+// and an interrupted export can resume it. Notices are not written to the file, because no other
+// process shares it.
 //
-// This part has a place take no more room than its user has given it.
+// QuotaBackend limits the space that another backend uses. Only packs count and only packs are
+// refused: the other files are small, and removing packs requires writing them.
 //
-// It must not know what is in the files. Only packs count, and only they are refused: the rest
-// is small, and needed to remove packs.
-//
-// # Distant (files distant*.go)
-//
-// This part has the files of a repository be on another host: a Place by HTTP, and
-// the handler that serves one there.
-//
-// It knows names and bytes. It must not know what they are, or how the hosts are connected:
-// it gets an http.RoundTripper.
-//
-// Invariants:
-//   - a file that is put is complete on the other host, or absent;
-//   - an answer that does not come is ErrAway.
-//
-// # Pid (files pid*.go)
-//
-// This part names a process so that others on its host can tell whether it has ended, also when
-// its number is used again.
+// RemoteBackend and NewBackendHandler give access to another host's backend over HTTP. They take an
+// http.RoundTripper and must not know how the hosts are connected. An uploaded file is complete or
+// absent on the other host, and a request without a response fails with ErrUnreachable.
 package repository

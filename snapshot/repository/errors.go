@@ -3,28 +3,31 @@ package repository
 import "errors"
 
 var (
-	// ErrAway: the place cannot be reached: a disk that is not mounted, a server that
-	// does not answer. What was put there is as it was.
+	// ErrUnreachable means that the backend cannot be reached, such as an unmounted disk or an
+	// unresponsive server. Stored data is unaffected. The CLI matches the error's text, which must
+	// not change.
 	ErrAway = errors.New("the place is away")
-	// ErrNotFound: there is no such file, snapshot or stream.
+	// ErrNotFound means that a file, snapshot or stream does not exist.
 	ErrNotFound = errors.New("not found")
-	// ErrExists: there is a repository already.
+	// ErrExists means that the backend already holds a repository.
 	ErrExists = errors.New("there is a repository already")
-	// ErrKey: the key is another one, or missing, or there should be none.
+	// ErrWrongKey means that the key is wrong or missing, or was given for an unencrypted
+	// repository.
 	ErrKey = errors.New("wrong key")
-	// ErrDamaged: a file is not what was put there.
+	// ErrDamaged means that a file differs from what was written.
 	ErrDamaged = errors.New("damaged")
-	// ErrMissing: the repository lacks records or packs; see Audit.
+	// ErrMissing means that the repository lacks records or packs; see Audit.
 	ErrMissing = errors.New("files are missing")
-	// ErrFull: there is no room; what was being written is absent.
+	// ErrFull means that the backend is out of space. The file being written is absent.
 	ErrFull = errors.New("no room")
-	// ErrBusy: another prune is under way.
+	// ErrBusy means that another prune is running.
 	ErrBusy = errors.New("another prune is under way")
-	// ErrOverdue: a writer was silent for so long that a prune has given it up.
+	// ErrLockExpired means that a lock was not refreshed in time, so a prune may have removed data
+	// that its holder relies on.
 	ErrOverdue = errors.New("the writer was given up")
 )
 
-// RecordError is about one snapshot of a list, whose record cannot be read.
+// RecordError identifies a snapshot in a listing whose record is unreadable.
 type RecordError struct {
 	ID  string
 	Err error

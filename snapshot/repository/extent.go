@@ -12,25 +12,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Extent is the bytes from Start to before End.
+// Extent is the byte range [Start, End).
 type Extent struct{ Start, End int64 }
 
-// Extents are in order and do not overlap.
+// Extents is a sorted list of non-overlapping extents.
 type Extents []Extent
 
-// touch says whether any of the bytes from start to before end is in e.
+// overlaps reports whether any byte of [start, end) is in e.
 func (e Extents) touch(start, end int64) bool {
 	i := sort.Search(len(e), func(i int) bool { return e[i].End > start })
 	return i < len(e) && e[i].Start < end
 }
 
-// cover reports whether one extent of e contains all bytes from start to before end.
+// covers reports whether a single extent of e contains all of [start, end).
 func (e Extents) cover(start, end int64) bool {
 	i := sort.Search(len(e), func(i int) bool { return e[i].End > start })
 	return i < len(e) && e[i].Start <= start && e[i].End >= end
 }
 
-// add appends an extent that begins at the last one's end or later.
+// add appends an extent that starts at or after the end of the last extent.
 func (e Extents) add(start, end int64) Extents {
 	if last := len(e) - 1; last >= 0 && e[last].End == start {
 		e[last].End = end
@@ -39,7 +39,7 @@ func (e Extents) add(start, end int64) Extents {
 	return append(e, Extent{start, end})
 }
 
-// Join has what is in either.
+// Union returns the extents that are in e or in o.
 func (e Extents) Join(o Extents) Extents {
 	all := slices.Concat(e, o)
 	slices.SortFunc(all, func(a, b Extent) int { return cmp.Compare(a.Start, b.Start) })
@@ -54,15 +54,15 @@ func (e Extents) Join(o Extents) Extents {
 	return joined
 }
 
-// Source is content to keep. It is read at several places at once.
+// Source is content to be stored. ReadAt is called concurrently.
 type Source interface {
 	io.ReaderAt
-	// Data returns the first run of bytes at or after from that may be other than
-	// zero; io.EOF if there is none.
+	// Data returns the first run of bytes at or after from that may be non-zero, or io.EOF if there
+	// is none.
 	Data(from int64) (Extent, error)
 }
 
-// FileSource is a file whose holes are not read.
+// FileSource returns a Source that reads file and skips its holes.
 func FileSource(file *os.File) Source { return fileSource{file} }
 
 type fileSource struct{ *os.File }
@@ -89,12 +89,12 @@ func (f fileSource) Data(from int64) (run Extent, err error) {
 	return run, errors.Join(outer, err)
 }
 
-// BytesSource is content in memory.
+// BytesSource returns a Source that reads data.
 func BytesSource(data []byte) Source {
 	return wholeSource{bytes.NewReader(data), int64(len(data))}
 }
 
-// ReaderSource is content of which nothing is known but its size.
+// ReaderSource returns a Source of size bytes that reads r and reports no holes.
 func ReaderSource(r io.ReaderAt, size int64) Source { return wholeSource{r, size} }
 
 type wholeSource struct {

@@ -24,7 +24,7 @@ import (
 
 var update = flag.Bool("repository.update", false, "make the repositories in testdata anew: only before their format is released")
 
-// keptDisk is the disk in testdata: two lowest nodes, most of it holes.
+// goldenDisk returns the disk stored in testdata, which spans two leaf nodes and is mostly holes.
 func keptDisk() []byte {
 	disk := make([]byte, 300*blockSize+1000)
 	for i, at := range []int{5 * blockSize, 7*blockSize + 99, 299 * blockSize, len(disk) - 500} {
@@ -33,8 +33,8 @@ func keptDisk() []byte {
 	return disk
 }
 
-// TestKeptRepositories reads what an earlier version has written, by this one and by
-// hand, as docs/repository.md says.
+// TestGoldenRepositories checks that repositories written by an earlier version can be read, both
+// by this package and by an independent reader that follows docs/repository.md.
 func TestKeptRepositories(t *testing.T) {
 	for name, key := range map[string]string{"plain": "", "sealed": "a key of 2026"} {
 		t.Run(name, func(t *testing.T) {
@@ -61,12 +61,12 @@ func TestKeptRepositories(t *testing.T) {
 	}
 }
 
-// hand reads a repository with nothing of this package.
+// referenceReader reads a repository without using any code of this package.
 type hand struct {
 	t         *testing.T
 	root, key string
 	master    []byte
-	blocks    map[string][]byte // by name
+	blocks    map[string][]byte // by hash
 }
 
 func (h *hand) read(part string) []byte {
@@ -101,7 +101,7 @@ func (h *hand) read(part string) []byte {
 			continue
 		}
 		count := (p.Size + header.Block - 1) / header.Block
-		widths := []int{256} // blocks that a node stands for, the root's last
+		widths := []int{256} // blocks under one node of each level, root first
 		for widths[0] < count {
 			widths = append([]int{widths[0] * 256}, widths...)
 		}

@@ -8,12 +8,12 @@ import (
 	"sync"
 )
 
-// frameCache has the frames that were read last. Who asks for one that another reads
-// waits for that. The zero value is ready.
+// frameCache is an LRU cache of decoded frames. A request for a frame that is being read waits for
+// that read. The zero value is ready to use.
 type frameCache struct {
 	mu     sync.Mutex
 	frames map[frameID]*list.Element
-	order  list.List // of *cached, the last used first
+	order  list.List // of *cachedFrame, most recently used first
 	runs   map[packID]pace
 }
 
@@ -24,22 +24,23 @@ type cached struct {
 	err     error
 }
 
-// pace is how a pack is read: who reads one frame after the other gets more at a time, or
-// a place that is far away would make him wait for each.
+// readahead tracks sequential reads of a pack. A sequential reader gets several frames per request,
+// so that it does not pay a remote backend's latency for each frame.
 type pace struct {
-	next  int64 // where the frames end that were read last
+	next  int64 // offset after the last frames read
 	ahead int
-	run   int // bytes of content that were asked for one after the other
+	run   int // content bytes read sequentially
 }
 
 const (
-	mostFrames = 32 // of a mebibyte
+	mostFrames = 32 // 1 MiB each
 	mostAhead  = 7
 	mostRuns   = 64
-	leastRun   = frameSize / 2 // a shorter one says nothing of what comes next
+	leastRun   = frameSize / 2 // a shorter run does not predict the next read
 )
 
-// claim returns the frame if it is known, and whether the caller has to read it.
+// claim returns the cache entry of a frame. If the entry is new, ours is true and the caller must
+// read the frame.
 func (c *frameCache) claim(l location) (f *cached, ours bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -58,7 +59,8 @@ func (c *frameCache) claim(l location) (f *cached, ours bool) {
 	return f, true
 }
 
-// ahead says how many frames to read after one that is not here, and how long the run is with it.
+// planReadahead returns how many frames to read ahead on a cache miss for l, and the length of the
+// sequential run including l.
 func (c *frameCache) ahead(l location) (next pace) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,7 +73,7 @@ func (c *frameCache) ahead(l location) (next pace) {
 	return next
 }
 
-// read remembers which frames were read last.
+// recordRead records where the latest read of a pack ended.
 func (c *frameCache) read(last location, run pace) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -82,8 +84,8 @@ func (c *frameCache) read(last location, run pace) {
 	c.runs[last.pack] = run
 }
 
-// settle says what a claimed frame has, or why it could not be read: the next one tries
-// again.
+// complete sets the content or the error of a claimed frame and wakes its waiters. A failed frame
+// is evicted so that the next request tries again.
 func (c *frameCache) settle(f *cached, content []byte, err error) {
 	f.content, f.err = content, err
 	if err != nil {
@@ -96,13 +98,13 @@ func (c *frameCache) settle(f *cached, content []byte, err error) {
 	close(f.ready)
 }
 
-// remove is called with c.mu held.
+// remove evicts a frame. The caller must hold c.mu.
 func (c *frameCache) remove(element *list.Element) {
 	c.order.Remove(element)
 	delete(c.frames, element.Value.(*cached).frameID)
 }
 
-// Reread has the next reads of blocks go to the place, and not to what is in memory.
+// DropCache empties the frame cache, so that subsequent block reads go to the backend.
 func (r *Repository) Reread() {
 	r.frames.mu.Lock()
 	defer r.frames.mu.Unlock()
@@ -110,7 +112,7 @@ func (r *Repository) Reread() {
 	r.frames.order.Init()
 }
 
-// frame returns a frame's content, which nobody may change.
+// frame returns a frame's content, which the caller must not modify.
 func (r *Repository) frame(ctx context.Context, l location) ([]byte, error) {
 	for {
 		f, ours := r.frames.claim(l)
@@ -125,11 +127,11 @@ func (r *Repository) frame(ctx context.Context, l location) ([]byte, error) {
 		if ours || !errors.Is(f.err, context.Canceled) && !errors.Is(f.err, context.DeadlineExceeded) {
 			return f.content, f.err
 		}
-		// The one who read it has given up: that is not our failure.
+		// The goroutine that read the frame was cancelled, but this caller was not: try again.
 	}
 }
 
-// read reads a frame that was claimed, and those after it that are likely to be wanted.
+// readFrames reads a claimed frame and any following frames that readahead predicts.
 func (r *Repository) read(ctx context.Context, first *cached) {
 	claimed, length := []*cached{first}, int64(first.stored)
 	run := r.frames.ahead(first.location)
@@ -147,12 +149,12 @@ func (r *Repository) read(ctx context.Context, first *cached) {
 	}
 	r.frames.read(claimed[len(claimed)-1].location, run)
 	data, err := get(ctx, r.place, first.pack.file(), first.frameID.at, length)
-	var decoding sync.WaitGroup // takes no thread: who reads may have one already
+	var decoding sync.WaitGroup // takes no r.threads token: the caller may hold one
 	for _, f := range claimed {
 		part := data[:min(len(data), f.stored):min(len(data), f.stored)]
 		data = data[len(part):]
 		err := err
-		if len(claimed) > 1 && errors.Is(err, ErrDamaged) { // the bad sector may be another frame's
+		if len(claimed) > 1 && errors.Is(err, ErrDamaged) { // the bad sector may belong to another frame
 			part, err = get(ctx, r.place, f.pack.file(), f.frameID.at, int64(f.stored))
 		}
 		if err != nil {
@@ -167,7 +169,7 @@ func (r *Repository) read(ctx context.Context, first *cached) {
 	decoding.Wait()
 }
 
-// openFrame returns the content of a frame, perhaps in the memory of data.
+// decodeFrame verifies, decrypts and decompresses a frame. The result may reuse the memory of data.
 func (r *Repository) openFrame(data []byte, l location) ([]byte, error) {
 	f, err := r.box.file(l.pack.file())
 	if err != nil {
@@ -191,8 +193,9 @@ func (r *Repository) openFrame(data []byte, l location) ([]byte, error) {
 	return content, nil
 }
 
-// block returns a block of this length, which nobody may change. It takes the first copy
-// that is right, and looks for new ones if there is none: a prune may have moved it.
+// block returns the block with that hash and length, which the caller must not modify. It uses the
+// first intact copy. If there is none, it reloads the index, because a prune may have moved the
+// block.
 func (r *Repository) block(ctx context.Context, h Hash, length int) ([]byte, error) {
 	var failed error
 	for again := range 3 {
@@ -200,7 +203,7 @@ func (r *Repository) block(ctx context.Context, h Hash, length int) ([]byte, err
 		switch {
 		case again == 1:
 			err = r.load(ctx)
-		case again == 2 && failed == nil: // no index has it
+		case again == 2 && failed == nil: // the block is in no index
 			err = r.search(ctx)
 		case again == 2:
 			continue
@@ -231,7 +234,7 @@ func (r *Repository) block(ctx context.Context, h Hash, length int) ([]byte, err
 	return nil, fmt.Errorf("%w: block %x cannot be read: %w", ErrDamaged, h[:4], failed)
 }
 
-// copyOf reads one copy of a block.
+// readCopy reads one copy of a block and verifies its hash.
 func (r *Repository) copyOf(ctx context.Context, h Hash, l location) ([]byte, error) {
 	content, err := r.frame(ctx, l)
 	if err != nil {

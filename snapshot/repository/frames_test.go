@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// metered counts what is read of packs.
+// meteredBackend counts the requests for packs and the bytes that they return.
 type metered struct {
 	Place
 	bytes, gets atomic.Int64
@@ -24,7 +24,8 @@ func (m *metered) Get(ctx context.Context, name string, off, length int64) ([]by
 	return data, err
 }
 
-// TestScattered: a few blocks cost no more than they have, and who reads on gets more at a time.
+// TestRandomAccessStream checks that a small read fetches little more than its own blocks, and that
+// sequential reads use readahead.
 func TestScattered(t *testing.T) {
 	r, directory := newRepository(t, Options{})
 	memory := noise(3, 8<<20)
@@ -53,7 +54,8 @@ func keepScattered(t *testing.T, r *Repository, memory []byte) Snapshot {
 	return got(w.Commit(t.Context(), Description{Guest: "web", Time: time.Now()}))(t)
 }
 
-// TestScatteredAfterPrune: blocks stay cheap to read when their pack is made anew.
+// TestRandomAccessStreamAfterPrune checks that blocks stay individually readable when a prune
+// rewrites their pack.
 func TestScatteredAfterPrune(t *testing.T) {
 	r, directory := newRepository(t, Options{})
 	memory := noise(3, 8<<20)
@@ -63,7 +65,7 @@ func TestScatteredAfterPrune(t *testing.T) {
 		t.Fatalf("no pack was made anew: %+v", done)
 	}
 	place := &metered{Place: directory}
-	r = got(Open(t.Context(), place, Options{}))(t) // which remembers no block
+	r = got(Open(t.Context(), place, Options{}))(t) // start with an empty cache
 	part := make([]byte, blockSize)
 	got(got(r.OpenStream(t.Context(), second.ID, "disk"))(t).ReadAt(part, 1<<20))(t)
 	same(t, "a block", part, memory[1<<20:][:len(part)])
@@ -72,7 +74,8 @@ func TestScatteredAfterPrune(t *testing.T) {
 	}
 }
 
-// TestPackOfNearlyNothing: where blocks compress to less than their names, the directory is what fills a pack.
+// TestDirectoryCountsTowardsPackSize checks that a pack is finished on time when its blocks
+// compress to less than their hashes, so that the directory dominates its size.
 func TestPackOfNearlyNothing(t *testing.T) {
 	const blocks = 512
 	r, directory := newRepository(t, Options{})
@@ -92,7 +95,7 @@ func TestPackOfNearlyNothing(t *testing.T) {
 		}
 		return nil
 	}))
-	if full < 2 || larger > 1 { // that one has the list of all blocks
+	if full < 2 || larger > 1 { // one pack holds the tree nodes
 		t.Errorf("%d packs are full, and %d larger", full, larger)
 	}
 }

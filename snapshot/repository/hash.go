@@ -8,18 +8,18 @@ import (
 	"github.com/zeebo/blake3"
 )
 
-// Hash names a block: the first bytes of its BLAKE3. 192 bits are beyond any search
-// for two blocks of one name, and the lists of a large disk are a quarter smaller.
+// Hash identifies a block by the first 24 bytes of its BLAKE3 hash. At 192 bits a collision search
+// is infeasible, and the hash tree of a large disk is a quarter smaller than with full hashes.
 type Hash [hashSize]byte
 
 const hashSize = 24
 
-// hole is the name of what has only zeroes. Nothing is stored of it.
+// hole is the hash that stands for an all-zero block or subtree, which is never stored.
 var hole Hash
 
 var zeroes [maxBlock]byte
 
-// hashOf names a block; hole if it is zeroes.
+// hashOf returns the hash of a block, or hole if the block is all zeroes.
 func hashOf(block []byte) (h Hash) {
 	if bytes.Equal(block, zeroes[:len(block)]) {
 		return hole
@@ -29,10 +29,10 @@ func hashOf(block []byte) (h Hash) {
 	return h
 }
 
-// MarshalText is for records.
+// MarshalText encodes the hash in hexadecimal.
 func (h Hash) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, h[:]), nil }
 
-// UnmarshalText is for records.
+// UnmarshalText decodes a hexadecimal hash.
 func (h *Hash) UnmarshalText(text []byte) error {
 	if len(text) != 2*hashSize {
 		return errors.New("a hash of another length")

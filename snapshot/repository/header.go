@@ -20,39 +20,39 @@ const (
 	masterSize  = 32
 	mostHeader  = 64 << 10
 	mostSlots   = 64
-	headerFile  = "vmctl-repository" // put after its copy
+	headerFile  = "vmctl-repository" // written after its copy
 	headerSpare = "vmctl-repository.copy"
 )
 
-// header says what a repository is. It is not secret; what of it matters is bound to
-// the sealed master key.
+// header describes a repository. The header is not secret, but its format, version, ID and block
+// size are authenticated together with the encrypted master key.
 type header struct {
 	Format  string    `json:"format"`
 	Version int       `json:"version"`
 	ID      string    `json:"id"`
-	Block   int       `json:"block"` // bytes
+	Block   int       `json:"block"` // block size in bytes
 	Made    time.Time `json:"made"`
-	Keys    []slot    `json:"keys,omitempty"` // none: not sealed
+	Keys    []slot    `json:"keys,omitempty"` // empty without encryption
 }
 
-// slot is the master key, sealed by a key of the user's.
+// keySlot holds the master key, encrypted with a key derived from the user's key.
 type slot struct {
 	Salt   []byte `json:"salt"`
-	Passes uint32 `json:"passes"` // of Argon2id
+	Passes uint32 `json:"passes"` // Argon2id iterations
 	Memory uint32 `json:"memory"` // KiB
 	Lanes  uint8  `json:"lanes"`
 	Master []byte `json:"master"`
 }
 
-// stretch is what a guess at a user's key costs: RFC 9106's advice for hosts with
-// little memory to spare.
+// defaultKDF holds the Argon2id parameters of new key slots, as RFC 9106 recommends for
+// memory-constrained hosts.
 var stretch = slot{Passes: 3, Memory: 64 << 10, Lanes: 4}
 
 func (h header) bound() []byte {
 	return fmt.Appendf(nil, "%s %d %s %d", h.Format, h.Version, h.ID, h.Block)
 }
 
-// stretching keeps parallel requests from taking Argon2id's memory several times over.
+// kdfMu serializes key derivations so that parallel requests do not multiply Argon2id's memory use.
 var stretching sync.Mutex
 
 func (s slot) box(key []byte) (fileBox, error) {
@@ -62,7 +62,7 @@ func (s slot) box(key []byte) (fileBox, error) {
 	return fileBox{headerFile, aead}, err
 }
 
-// lock adds a slot for a key.
+// addKey adds a key slot that holds master, encrypted with key.
 func (h *header) lock(master, key []byte) error {
 	s := stretch
 	s.Salt = make([]byte, 16)
@@ -76,7 +76,8 @@ func (h *header) lock(master, key []byte) error {
 	return nil
 }
 
-// unlock returns the master key; nil if there is none.
+// masterKey decrypts and returns the master key, or nil for an unencrypted repository. The CLI
+// matches "no key was given" in the error, so that text must not change.
 func (h header) unlock(key []byte) ([]byte, error) {
 	switch {
 	case len(h.Keys) == 0 && len(key) == 0:
@@ -111,7 +112,7 @@ func parseHeader(data []byte) (h header, err error) {
 	if h.Format != format || h.Version < 1 || h.Block < minBlock || h.Block > maxBlock || h.Block&(h.Block-1) != 0 || len(h.Keys) > mostSlots {
 		return h, fmt.Errorf("%w: it does not describe a repository", ErrDamaged)
 	}
-	for _, s := range h.Keys { // a bound on what a lie can cost
+	for _, s := range h.Keys { // limit the KDF cost that a forged header can impose
 		if s.Passes < 1 || s.Passes > 64 || s.Memory > 1<<20 || s.Lanes < 1 || len(s.Salt) > 64 || len(s.Master) != masterSize+overhead {
 			return h, fmt.Errorf("%w: its keys make no sense", ErrDamaged)
 		}
@@ -127,7 +128,7 @@ func headerIn(ctx context.Context, place Place, name string) (header, error) {
 	return parseHeader(data)
 }
 
-// readHeader returns the header, or its copy if only that is good.
+// readHeader returns the header, or its copy if only the copy is intact.
 func readHeader(ctx context.Context, place Place) (header, error) {
 	h, err := headerIn(ctx, place, headerFile)
 	if errors.Is(err, ErrDamaged) || errors.Is(err, ErrNotFound) && wasMade(ctx, place) {
@@ -144,13 +145,15 @@ func readHeader(ctx context.Context, place Place) (header, error) {
 	return h, err
 }
 
-// wasMade says whether an Init has ended there. One that was cut off leaves a copy whose key nobody may have.
+// wasInitialized reports whether an Init has completed on the backend. An interrupted Init leaves a
+// header copy whose key nobody may have.
 func wasMade(ctx context.Context, place Place) bool {
 	found := func(string, int64) error { return ErrExists }
 	return errors.Is(place.List(ctx, workDir, found), ErrExists) || errors.Is(place.List(ctx, snapshotsDir, found), ErrExists)
 }
 
-// Header says as JSON which repository a place has now, and by what keys.
+// HeaderJSON returns the backend's current header as JSON. The result changes if the repository is
+// replaced or its keys change.
 func Header(ctx context.Context, place Place) ([]byte, error) {
 	h, err := readHeader(ctx, place)
 	if err != nil {
@@ -159,7 +162,7 @@ func Header(ctx context.Context, place Place) ([]byte, error) {
 	return json.Marshal(h)
 }
 
-// mendHeader puts the header and its copy anew if one of them is lost.
+// repairHeader rewrites the header and its copy if either is damaged or missing.
 func mendHeader(ctx context.Context, place Place) error {
 	h, err := readHeader(ctx, place)
 	for _, name := range []string{headerFile, headerSpare} {
@@ -183,8 +186,8 @@ func (h header) put(ctx context.Context, place Place) error {
 	return nil
 }
 
-// ChangeKey has a repository be opened by another key from now on. What was written stays
-// as it is: who had the old key, and a copy of vmctl-repository from then, can read it.
+// ChangeKey replaces the key that opens a repository. Data is not re-encrypted: anyone with the old
+// key and an old copy of the file vmctl-repository can still read it.
 func ChangeKey(ctx context.Context, place Place, old, key []byte) error {
 	h, err := readHeader(ctx, place)
 	if err != nil {
@@ -204,7 +207,7 @@ func ChangeKey(ctx context.Context, place Place, old, key []byte) error {
 	return h.put(ctx, place)
 }
 
-// NewKey returns a key that nobody can guess, as text.
+// NewKey returns a random key as text.
 func NewKey() string {
 	text := rand.Text()
 	var groups []string
@@ -214,5 +217,5 @@ func NewKey() string {
 	return strings.Join(append(groups, text), "-")
 }
 
-// trimKey drops the end of the line that a key's file may have.
+// trimKey removes the line ending that a key file may have.
 func trimKey(key []byte) []byte { return bytes.TrimRight(key, "\r\n") }

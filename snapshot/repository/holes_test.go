@@ -37,7 +37,7 @@ func (d sparseDisk) Data(from int64) (Extent, error) {
 	return Extent{}, io.EOF
 }
 
-// names returns the names of the blocks that are not holes.
+// hashes returns the hashes of the blocks that are not holes.
 func (d sparseDisk) names() map[int64]Hash {
 	names := map[int64]Hash{}
 	for i, data := range d.blocks {
@@ -48,7 +48,7 @@ func (d sparseDisk) names() map[int64]Hash {
 	return names
 }
 
-// plainRoot builds the tree block by block, as docs/repository.md describes it.
+// naiveRoot builds the tree block by block, as docs/repository.md describes it.
 func (d sparseDisk) plainRoot() Hash {
 	list := make([]byte, (d.size+d.block-1)/d.block*hashSize)
 	for i, name := range d.names() {
@@ -66,7 +66,7 @@ func (d sparseDisk) plainRoot() Hash {
 	}
 }
 
-// recorder is a Renewed that records what is done to it.
+// recorder is a SyncTarget that records writes and punches.
 type recorder struct {
 	mu      sync.Mutex
 	calls   int
@@ -106,7 +106,8 @@ func (r *recorder) check(t *testing.T, d sparseDisk) {
 	}
 }
 
-// storeDisk stores a disk and opens it again. A careful writer distrusts the parent's blocks.
+// storeDisk stores a disk and opens it again. If distrustParent is set, the writer does not assume
+// that the parent's blocks exist.
 func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d Source, changed Extents, careful bool) (*Snapshot, *Stream) {
 	t.Helper()
 	w := got(r.Begin(t.Context(), parent))(t)
@@ -122,7 +123,7 @@ func nearBoundary(random *rand.Rand, limit int64) int64 {
 	return min(max(random.Int64N(limit/width+1)*width+random.Int64N(3)-1, 0), limit-1)
 }
 
-// mutate writes, discards and resizes at random. It returns the new disk and what has changed.
+// mutate writes, discards and resizes at random. It returns the new disk and the changed extents.
 func mutate(random *rand.Rand, old sparseDisk) (sparseDisk, Extents) {
 	d, changed := sparseDisk{old.size, old.block, maps.Clone(old.blocks)}, Extents{}
 	if d.size == 0 || random.IntN(3) == 0 {
@@ -145,7 +146,7 @@ func mutate(random *rand.Rand, old sparseDisk) (sparseDisk, Extents) {
 	return d, changed
 }
 
-// plainChanged compares two disks block by block.
+// naiveChanged compares two disks block by block.
 func plainChanged(a, b sparseDisk) (changed Extents) {
 	one, two, shorter := a.names(), b.names(), min(a.size, b.size)
 	for i := int64(0); i*a.block < shorter; i++ {
@@ -159,7 +160,7 @@ func plainChanged(a, b sparseDisk) (changed Extents) {
 	return changed
 }
 
-// plainHoles looks at every lowest node.
+// naiveHoles finds the holes by examining every leaf node.
 func plainHoles(d sparseDisk) (holes Extents) {
 	used, width := map[int64]bool{}, fan*d.block
 	for i := range d.names() {
@@ -173,8 +174,8 @@ func plainHoles(d sparseDisk) (holes Extents) {
 	return holes
 }
 
-// TestSkippingMatchesPlainConstruction checks on random histories of sparse disks that skipping
-// subtrees yields the roots, differences and holes that a visit of every block yields.
+// TestSkippingMatchesNaiveConstruction checks on random histories of sparse disks that skipping
+// subtrees yields the same roots, differences and holes as visiting every block.
 func TestSkippingMatchesPlainConstruction(t *testing.T) {
 	t.Parallel()
 	random := seedtest.New()
@@ -213,8 +214,9 @@ func TestSkippingMatchesPlainConstruction(t *testing.T) {
 	}
 }
 
-// TestHolesCostNothing uses the largest stream that the format allows, which has 2^34 blocks.
-// A tree remembers every node that was looked into, so the cached nodes count the work.
+// TestHolesCostNothing checks that the work does not grow with the size of holes, using the largest
+// stream that the format allows (2^34 blocks). A tree caches every node that it reads, so the cache
+// size measures the work.
 func TestHolesCostNothing(t *testing.T) {
 	t.Parallel()
 	r, _ := newRepository(t, Options{})
@@ -256,7 +258,8 @@ func TestHolesCostNothing(t *testing.T) {
 	}
 }
 
-// TestUnchangedSubtreeIsNotVisited takes over the parent's root, for which no node is read.
+// TestUnchangedSubtreeIsNotVisited checks that an unchanged stream reuses the parent's root without
+// reading any node.
 func TestUnchangedSubtreeIsNotVisited(t *testing.T) {
 	t.Parallel()
 	r, _ := newRepository(t, Options{})

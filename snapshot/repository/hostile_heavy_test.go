@@ -33,7 +33,7 @@ func TestDamageIsFoundAndHealed(t *testing.T) {
 					options := Options{Key: []byte(key)}
 					r, place := newRepository(t, options)
 					s := keep(t, r, nil, disk, nil)
-					other, _ := newRepository(t, Options{}) // the same guest, in another place
+					other, _ := newRepository(t, Options{}) // a second repository with the same blocks
 					keep(t, other, nil, disk, nil)
 					path := files(t, place, below)[0]
 					data := got(os.ReadFile(path))(t)
@@ -89,7 +89,8 @@ func TestDamageIsFoundAndHealed(t *testing.T) {
 	}
 }
 
-// TestNextSnapshotHeals: what is damaged and still in the guest is stored again.
+// TestNextSnapshotHeals checks that the next snapshot stores damaged blocks again if the guest
+// still has them.
 func TestNextSnapshotHeals(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
@@ -103,15 +104,16 @@ func TestNextSnapshotHeals(t *testing.T) {
 	if found.Damaged == 0 || found.Healed >= found.Damaged || !slices.Equal(found.Broken, []string{s.ID + " disk"}) {
 		t.Errorf("a check finds %+v", found)
 	}
-	for range 2 { // the pack stays while anything in it is needed
+	for range 2 { // the pack stays while any of its blocks is referenced
 		got(r.Prune(t.Context()))(t)
 	}
-	keep(t, r, &s, disk, Extents{}) // nothing has changed, and yet is read
+	keep(t, r, &s, disk, Extents{}) // nothing has changed, but the damaged blocks are read again
 	fresh := got(Open(t.Context(), place, Options{}))(t)
 	same(t, "the first", content(t, fresh, s), disk)
 }
 
-// TestFullDisk fills a disk of 20 MiB, and has room again.
+// TestFullDisk fills a 20 MiB file system and checks that removing snapshots and pruning frees the
+// space.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
@@ -150,7 +152,7 @@ func TestFullDisk(t *testing.T) {
 	if packs := len(files(t, place, packsDir)); packs != len(all) {
 		t.Errorf("%d snapshots have %d packs: one that was given up has left some", len(all), packs)
 	}
-	// Others take the last of it.
+	// Another program uses up the remaining space.
 	must(t, os.WriteFile(filepath.Join(place.Path, "other"), make([]byte, size-used(t, place.Path)), 0o600))
 	if len(all) < 3 || len(got(r.Snapshots(t.Context()))(t)) != len(all) {
 		t.Fatalf("there are not %d", len(all))

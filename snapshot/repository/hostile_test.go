@@ -16,7 +16,7 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// files returns those of a place below a directory.
+// files returns the paths of a backend's files below a directory.
 func files(t testing.TB, place *Directory, below string) (paths []string) {
 	t.Helper()
 	must(t, place.List(t.Context(), below, func(name string, _ int64) error {
@@ -26,14 +26,14 @@ func files(t testing.TB, place *Directory, below string) (paths []string) {
 	return paths
 }
 
-// TestDamageIsFoundAndHealed damages each kind of file in several ways.
-// readOnly is a place that takes nothing.
+// readOnly is a backend on a read-only file system.
 type readOnly struct{ *Directory }
 
 func (readOnly) Put(context.Context, string, []byte) error { return syscall.EROFS }
 func (readOnly) Remove(context.Context, string) error      { return syscall.EROFS }
 
-// TestPlaceIsPulledAway has a disk vanish that is mounted at times.
+// TestBackendIsUnmounted checks that all operations fail with ErrUnreachable while a disk is
+// unmounted, and that nothing is written into the mount point.
 func TestPlaceIsPulledAway(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
@@ -188,7 +188,8 @@ func FuzzHeader(f *testing.F) {
 	})
 }
 
-// FuzzPlace has every file of a small repository be anything.
+// FuzzCorruptFile checks that corrupting any file of a small repository never makes a read return
+// wrong data.
 func FuzzPlace(f *testing.F) {
 	r, place := newRepository(f, Options{})
 	disk := noise(1, 3*blockSize)

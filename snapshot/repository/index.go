@@ -10,14 +10,14 @@ import (
 	"sync"
 )
 
-// An index file has copies of the directories of packs, so that not every pack has to
-// be asked for its own.
+// An index file holds copies of pack directories, so that opening a repository does not need a
+// request for every pack.
 const (
-	indexSize = 8 << 20 // a file that has it is complete
+	indexSize = 8 << 20 // size at which a new file is started
 	mostIndex = 64 << 20
 )
 
-// indexed is a pack as index files have it.
+// indexEntry describes a pack in an index file.
 type indexed struct {
 	id        packID
 	size      int64
@@ -42,8 +42,8 @@ func parseIndex(index []byte) (packs []indexed, err error) {
 	return packs, nil
 }
 
-// putIndex puts index files with these packs, and returns the name of the one that has each.
-// After an error these are the files before the one that failed.
+// putIndex writes index files for packs and returns, for each pack, the name of its index file.
+// After an error, names covers only the files written before the failure.
 func (r *Repository) putIndex(ctx context.Context, packs []indexed) (names []string, err error) {
 	var index []byte
 	for i, p := range packs {
@@ -63,7 +63,7 @@ func (r *Repository) putIndex(ctx context.Context, packs []indexed) (names []str
 	return names, nil
 }
 
-// putClosed puts a file that is one closed part.
+// putWrapped writes a file that consists of one encrypted or checksummed section.
 func (r *Repository) putClosed(ctx context.Context, name string, content []byte) error {
 	f, err := r.box.file(name)
 	if err != nil {
@@ -72,7 +72,7 @@ func (r *Repository) putClosed(ctx context.Context, name string, content []byte)
 	return r.place.Put(ctx, name, f.close(make([]byte, 0, len(content)+overhead), content, 0))
 }
 
-// getClosed reads a file that is one closed part, of most bytes at most.
+// getWrapped reads and verifies a file written by putWrapped, of at most maxSize bytes.
 func (r *Repository) getClosed(ctx context.Context, name string, most int64) ([]byte, error) {
 	data, err := get(ctx, r.place, name, 0, most+1)
 	if err != nil {
@@ -88,12 +88,13 @@ func (r *Repository) getClosed(ctx context.Context, name string, most int64) ([]
 	return f.open(data, 0)
 }
 
-// load reads the index files that are new; all of them when some have gone, for then
-// packs have, too. What a damaged one had is read from the packs.
+// loadIndex reads the new index files. If index files have disappeared, packs have too, and it
+// rebuilds the table from all files. The entries of a damaged index file are recovered from the
+// packs.
 func (r *Repository) load(ctx context.Context) error {
 	r.loading.Lock()
 	defer r.loading.Unlock()
-	const attempts = 5 // others may merge index files meanwhile, but not that often
+	const attempts = 5 // a concurrent prune may merge index files
 	for attempt := 1; ; attempt++ {
 		err := r.loadOnce(ctx)
 		if attempt == attempts || !errors.Is(err, ErrNotFound) {
@@ -174,12 +175,12 @@ func (r *Repository) loadOnce(ctx context.Context) error {
 	return nil
 }
 
-// search takes in the packs that no index has, for reading. It does so once a table: many
-// blocks may be lost.
+// findUnindexedPacks adds the packs that are in no index to the table, for reading only. It
+// searches once per table, because many blocks may be lost.
 func (r *Repository) search(ctx context.Context) error {
 	r.loading.Lock()
 	defer r.loading.Unlock()
-	t := r.table // nobody replaces it meanwhile
+	t := r.table // r.loading keeps the table from being replaced
 	if t.searched {
 		return nil
 	}
@@ -191,7 +192,8 @@ func (r *Repository) search(ctx context.Context) error {
 	return err
 }
 
-// know takes in packs that this process has put, each with its index file.
+// addWrittenPacks adds packs that this process has indexed to the table. files[i] is the index file
+// of packs[i].
 func (r *Repository) know(files []string, packs []indexed) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -203,8 +205,8 @@ func (r *Repository) know(files []string, packs []indexed) error {
 	return err
 }
 
-// listPacks returns the sizes of the packs that are there, and the names of files that
-// are none.
+// listPacks returns the sizes of the existing packs, and the names of other files in the packs
+// directory.
 func (r *Repository) listPacks(ctx context.Context) (sizes map[packID]int64, strange []string, err error) {
 	sizes = map[packID]int64{}
 	err = r.place.List(ctx, packsDir, func(name string, size int64) error {
@@ -218,8 +220,8 @@ func (r *Repository) listPacks(ctx context.Context) (sizes map[packID]int64, str
 	return sizes, strange, err
 }
 
-// adopt reads the directories of packs that no index has: a writer died, or an index
-// is damaged. A pack that cannot be read is left out.
+// adopt reads the directories of packs that are in no index, because a writer crashed or an index
+// file is damaged, and adds them to t. Unreadable packs are skipped.
 func (r *Repository) adopt(ctx context.Context, t *table, sizes map[packID]int64, trusted bool) error {
 	var unknown []packID
 	r.mu.RLock()
@@ -244,7 +246,7 @@ func (r *Repository) adopt(ctx context.Context, t *table, sizes map[packID]int64
 	})
 }
 
-// readDirectory reads what stands at the end of a pack.
+// readDirectory reads the directory at the end of a pack.
 func (r *Repository) readDirectory(ctx context.Context, id packID, size int64) ([]byte, error) {
 	damaged := fmt.Errorf("%w: pack %s has no directory", ErrDamaged, id)
 	if size > mostPack || size < int64(tailSize) {
@@ -275,10 +277,12 @@ func (r *Repository) readDirectory(ctx context.Context, id packID, size int64) (
 	}
 }
 
-// most small files are read at a time, for a place may be far away.
+// maxParallelRequests is how many small requests run concurrently, to hide a remote backend's
+// latency.
 const most = 8
 
-// parallel does work for every i below n, some at a time. The first error ends it.
+// parallel calls work for every i in [0, n) on at most workers goroutines. It starts no more calls
+// after an error.
 func (r *Repository) parallel(ctx context.Context, most, n int, work func(i int) error) error {
 	var (
 		wg     sync.WaitGroup

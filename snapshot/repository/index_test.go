@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// allIndexed fails if there is a pack that no index file has.
+// checkAllIndexed fails the test if a pack is in no index file.
 func allIndexed(t *testing.T, place *Directory) {
 	t.Helper()
 	r := got(Open(t.Context(), place, Options{}))(t)
@@ -16,7 +16,8 @@ func allIndexed(t *testing.T, place *Directory) {
 	}
 }
 
-// TestCutOffTwice has a snapshot rely on packs that another writer, which did not end either, has found.
+// TestInterruptedTwice checks that a snapshot indexes the packs that it reuses from two interrupted
+// writers, the second of which had adopted the first one's packs.
 func TestCutOffTwice(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
@@ -36,7 +37,8 @@ func TestCutOffTwice(t *testing.T) {
 	}
 }
 
-// TestIndexOfSeveralFiles, as a large snapshot has it, outlives a prune by its writer.
+// TestIndexOfSeveralFiles checks that an index of several files, as a large snapshot has, survives
+// a prune by the process that wrote it.
 func TestIndexOfSeveralFiles(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
@@ -48,7 +50,7 @@ func TestIndexOfSeveralFiles(t *testing.T) {
 	same(t, "on another host", content(t, got(Open(t.Context(), place, Options{}))(t), made), disk)
 }
 
-// TestReadWithoutIndex needs nothing to be written first.
+// TestReadWithoutIndex checks that a read-only repository can be read without its index.
 func TestReadWithoutIndex(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})

@@ -1,8 +1,8 @@
 package repository
 
-// Leave ends the writer like Abort, but what it has put stays for the next one that has the same
-// blocks, as after a crash. It is for what takes long and is tried again. Prune removes what nobody
-// has come for.
+// Suspend ends the writer like Abort, but retains the uploaded packs, as a crash would, so that the
+// next writer of the same blocks reuses them. It is meant for long transfers that are retried.
+// Prune removes packs that no snapshot has come to reference.
 func (w *Writer) Leave() error {
 	w.mu.Lock()
 	if !w.ended {
@@ -13,7 +13,8 @@ func (w *Writer) Leave() error {
 	return w.Abort()
 }
 
-// land waits for packs that are on their way. What is not in one yet is forgotten.
+// waitForUploads waits for the packs that are being uploaded, and discards the blocks that are not
+// in such a pack.
 func (p *packer) land() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -4,7 +4,8 @@ package repository
 
 import "testing"
 
-// TestLeave goes on where a writer was cut off, and a prune removes what nobody has come for.
+// TestSuspend checks that the next writer reuses the packs of a suspended writer, and that a prune
+// removes packs that were not reused.
 func TestLeave(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{"", "key"} {

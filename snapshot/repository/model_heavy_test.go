@@ -22,9 +22,8 @@ import (
 
 var rounds = flag.Int("repository.rounds", 12, "schedules of random operations")
 
-// world is a place that two processes share, and what must be in it. Each change of a
-// file may be the last one of its process, find the disk full, or let the other process
-// do something first.
+// simulation models a backend that two processes share, and the snapshots that it must contain. Any
+// file operation may crash its process, find the disk full, or let the other process run first.
 type world struct {
 	t         *testing.T
 	random    *rand.Rand
@@ -33,11 +32,11 @@ type world struct {
 	processes [2]*player
 	guests    [3][]byte
 	there     map[string]kept // by name
-	maybe     map[string]kept // their Commit or Remove has failed: there or not, but whole
+	maybe     map[string]kept // Commit or Remove failed: may be absent, but never damaged
 	made      int
-	deep      bool // an operation amid another one
+	deep      bool // inside an interleaved operation
 	watching  sync.Mutex
-	read      []byte // by verify
+	read      []byte // buffer reused by verify
 	log       []string
 	counts    map[string]int
 }
@@ -49,8 +48,8 @@ type player struct {
 	writers []*draft
 
 	mu      sync.Mutex
-	until   int   // changes before failing; -1: no failure
-	failure error // what every change then gets
+	until   int   // file operations left before failing; -1 for never
+	failure error // returned by every operation from then on
 }
 
 type draft struct {
@@ -75,11 +74,11 @@ func (p *player) watch(c durable.Change) error {
 		return err
 	}
 	if strings.Contains(c.Path, "/"+packsDir) && c.Kind != durable.Remove {
-		return nil // another goroutine puts packs
+		return nil // packs are uploaded by another goroutine
 	}
 	w := p.w
 	if !w.watching.TryLock() {
-		return nil // amid another operation, or beside it: a writer removes several packs at a time
+		return nil // nested or concurrent: a writer removes packs in parallel
 	}
 	defer w.watching.Unlock()
 	if !w.deep && w.random.IntN(40) == 0 {
@@ -107,7 +106,7 @@ func (p *player) fails() error {
 	return nil
 }
 
-// fail has a change fail that comes after some others, and all later ones.
+// fail makes all file operations fail once another after operations have succeeded.
 func (p *player) fail(after int, failure error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -120,7 +119,7 @@ func (w *world) note(format string, args ...any) {
 	w.counts[strings.Fields(what)[0]]++
 }
 
-// step has a process do something.
+// step makes a process perform a random operation.
 func (w *world) step(p *player) {
 	ctx := w.t.Context()
 	switch n := w.random.IntN(100); {
@@ -128,7 +127,7 @@ func (w *world) step(p *player) {
 		disk := w.guests[w.random.IntN(len(w.guests))]
 		at := w.random.IntN(len(disk) - 100)
 		copy(disk[at:], noise(w.random.Uint64N(50), 8*w.random.IntN(12)))
-		if w.random.IntN(4) == 0 { // whole blocks, which other guests have, too
+		if w.random.IntN(4) == 0 { // whole blocks that other guests share
 			at = at / blockSize * blockSize
 			copy(disk[at:], noise(w.random.Uint64N(5), blockSize))
 		}
@@ -229,7 +228,8 @@ func (w *world) commit(ctx context.Context, p *player) {
 	w.there[d.name] = d.kept
 }
 
-// ended goes on after an error, which must have had a reason.
+// handleError recovers from an injected failure. Any other error that is not in expected fails the
+// test.
 func (w *world) ended(p *player, err error, fine ...error) {
 	w.t.Helper()
 	switch {
@@ -248,7 +248,7 @@ func (w *world) fail(format string, args ...any) {
 	w.t.Fatalf("%s\nafter: %s", fmt.Sprintf(format, args...), strings.Join(w.log[max(0, len(w.log)-60):], "\n  "))
 }
 
-// verify reads every snapshot.
+// verify reads every snapshot and compares it with the model.
 func (w *world) verify(r *Repository) {
 	w.t.Helper()
 	all, err := r.Snapshots(w.t.Context())
@@ -280,7 +280,8 @@ func (w *world) verify(r *Repository) {
 	}
 }
 
-// TestRandomOperations plays two processes that share a place against a model.
+// TestRandomOperations checks random operations of two processes that share a backend against a
+// model.
 func TestRandomOperations(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
@@ -304,7 +305,7 @@ func TestRandomOperations(t *testing.T) {
 			for range 300 {
 				w.step(w.processes[w.random.IntN(2)])
 			}
-			// In the end everybody has gone, and what is left is what is needed.
+			// Once all locks have expired, pruning must leave little more than the referenced data.
 			last := w.processes[0]
 			last.open()
 			w.deep = true

@@ -8,15 +8,15 @@ import (
 	"strings"
 )
 
-// A pack is frames, one after the other, its directory, and a tail that says how long
-// the directory is. A frame is blocks that came one after the other, compressed
-// together: single ones would take a tenth more room.
+// A pack file consists of frames, a directory, and a tail that holds the directory's length. A
+// frame is a run of consecutive blocks that are compressed together; compressing blocks
+// individually would take about 10% more space.
 const (
-	frameSize = 1 << 20           // of its content; a frame that has it is complete
-	mostFrame = frameSize * 2     // nothing is larger
-	packSize  = 16 << 20          // a pack that has it is complete
-	mostPack  = packSize + 8<<20  // nothing is larger
-	tailSize  = 4 + len(packTail) // directory's length, closed
+	frameSize = 1 << 20           // content size at which a frame is finished
+	mostFrame = frameSize * 2     // hard limit
+	packSize  = 16 << 20          // size at which a pack is finished
+	mostPack  = packSize + 8<<20  // hard limit
+	tailSize  = 4 + len(packTail) // wrapped directory's length, then the magic
 	packTail  = "vmctlpk1"
 )
 
@@ -29,13 +29,13 @@ func newPackID() (id packID) {
 
 func (id packID) String() string { return hex.EncodeToString(id[:]) }
 
-// file is a pack's name in its place.
+// file returns the pack's file name in the backend.
 func (id packID) file() string {
 	name := id.String()
 	return packsDir + name[:1] + "/" + name
 }
 
-// parsePack tells packs from strange files.
+// parsePack returns the ID in a pack's file name. ok is false for any other file.
 func parsePack(file string) (id packID, ok bool) {
 	name := file[strings.LastIndexByte(file, '/')+1:]
 	if !goodID(name) {
@@ -45,11 +45,11 @@ func parsePack(file string) (id packID, ok bool) {
 	return id, err == nil && id.file() == file
 }
 
-// frame is what a pack's directory says of one.
+// frame describes a frame in a pack's directory.
 type frame struct {
-	stored int  // bytes in the pack
-	raw    int  // bytes of the content
-	packed bool // by zstd
+	stored int  // size in the pack
+	raw    int  // size of the content
+	packed bool // with zstd
 	blocks []block
 }
 
@@ -73,8 +73,8 @@ func appendFrame(directory []byte, f frame) []byte {
 	return directory
 }
 
-// parseDirectory gives every frame of a pack of this size to each, which must not keep
-// its blocks.
+// parseDirectory calls each for every frame in the directory of a pack of size bytes. each must not
+// retain f.blocks.
 func parseDirectory(directory []byte, size int64, each func(f frame, at int64)) error {
 	d := decoder{data: directory, bad: size > mostPack}
 	var blocks []block
@@ -101,7 +101,7 @@ func parseDirectory(directory []byte, size int64, each func(f frame, at int64)) 
 	return nil
 }
 
-// decoder takes values from the front of data, until one is bad.
+// decoder reads values from the front of data. The first invalid value sets bad and ends the input.
 type decoder struct {
 	data []byte
 	bad  bool
@@ -117,7 +117,7 @@ func (d *decoder) number(most int) int {
 	return int(n)
 }
 
-// bytes always returns as many as it was asked for.
+// bytes returns the next n bytes, or n zero bytes if the input is too short.
 func (d *decoder) bytes(n int) []byte {
 	if len(d.data) < n {
 		d.bad, d.data = true, nil

@@ -9,33 +9,32 @@ import (
 	"sync"
 )
 
-// atOnce is how many packs are on their way to the place while the next one is made.
+// maxParallelUploads is how many packs are uploaded while the next pack is being built.
 const atOnce = 2
 
-// packer puts new blocks into packs, in the order in which they come. Frames are
-// compressed by other goroutines, and packs put by others: the errors of those come
-// with a later call.
+// packer collects new blocks into packs, in arrival order. Frames are compressed and packs are
+// uploaded in the background, and a later call returns any error.
 type packer struct {
 	r   *Repository
-	ctx context.Context // of the packs that are put while nobody calls
-	// writer is how the IDs of its packs end; see writerOf.
+	ctx context.Context // for the background uploads
+	// writer supplies the suffix of the pack IDs; see writerOf.
 	writer packID
 
 	mu     sync.Mutex
-	fresh  map[Hash]struct{} // what it has taken
+	fresh  map[Hash]struct{} // blocks already accepted
 	open   [kinds]batch
-	many   [kinds]bool   // whether there was a frame of them
+	many   [kinds]bool   // a full frame of that kind was written
 	queue  []*batch      // being compressed
-	pack   []byte        // under construction, its frames closed
-	box    fileBox       // of pack
-	next   indexed       // what pack will be; its directory grows
-	puts   chan struct{} // a token a pack on its way
-	room   int           // that the next pack will need
+	pack   []byte        // frames of the pack being built
+	box    fileBox       // envelope of pack
+	next   indexed       // index entry of pack, still growing
+	puts   chan struct{} // one token per upload in progress
+	room   int           // capacity to allocate for the next pack
 	flying sync.WaitGroup
 
-	arrived sync.Mutex // guards what follows
-	packs   []indexed  // that are in the place
-	tried   []packID   // that may be in the place
+	arrived sync.Mutex // guards the fields below
+	packs   []indexed  // uploaded successfully
+	tried   []packID   // upload started, so possibly present
 	failed  error
 	stored  int64
 }
@@ -44,23 +43,24 @@ type packer struct {
 type batch struct {
 	content []byte
 	blocks  []block
-	packed  []byte        // compressed, if that helps
-	done    chan struct{} // compressed
+	packed  []byte        // used only if smaller than content
+	done    chan struct{} // closed when compression is done
 }
 
 func (r *Repository) newPacker(ctx context.Context) *packer {
 	return &packer{r: r, ctx: ctx, writer: newPackID(), fresh: map[Hash]struct{}{}, puts: make(chan struct{}, atOnce), room: 64 << 10}
 }
 
-// kinds of blocks: they go into frames of their own, for they are read at other times.
+// Kinds of blocks. Each kind goes into frames of its own, because the kinds are read at different
+// times.
 const (
 	ofStream = iota
 	ofList
-	ofScattered // of a stream that is read here and there: a frame has one
+	ofScattered // one block per frame
 	kinds
 )
 
-// add takes a block that no trusted pack has. It copies the data.
+// add queues a block that no trusted pack contains. It copies data.
 func (p *packer) add(h Hash, data []byte, kind int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -81,8 +81,8 @@ func (p *packer) add(h Hash, data []byte, kind int) error {
 	return p.squeeze(kind)
 }
 
-// squeeze has an open batch compressed, and packs the eldest if there are many; p.mu is
-// held.
+// compressBatch starts compressing the open batch of a kind, and appends the oldest batch to the
+// pack if the queue is long. The caller must hold p.mu.
 func (p *packer) squeeze(kind int) error {
 	b := p.open[kind]
 	p.open[kind] = batch{}
@@ -99,7 +99,7 @@ func (p *packer) squeeze(kind int) error {
 	return p.settle()
 }
 
-// settle puts the eldest batch into the pack; p.mu is held.
+// appendOldestBatch appends the oldest queued batch to the pack. The caller must hold p.mu.
 func (p *packer) settle() error {
 	b := p.queue[0]
 	p.queue = p.queue[1:]
@@ -130,13 +130,13 @@ func (p *packer) begin() (err error) {
 	if p.box, err = p.r.box.file(p.next.id.file()); err != nil {
 		return err
 	}
-	// Always new memory: a client may still read what it has put, for a server may answer
-	// before it has all of a request.
+	// Never reuse the buffer: a server may respond before it has the whole request, so the HTTP
+	// client may still be reading an earlier pack.
 	p.pack = make([]byte, 0, p.room)
 	return nil
 }
 
-// send lets the pack go; p.mu is held.
+// upload finishes the current pack and starts its upload. The caller must hold p.mu.
 func (p *packer) send() error {
 	if p.pack == nil {
 		return p.err()
@@ -177,7 +177,7 @@ func (p *packer) err() error {
 	return p.failed
 }
 
-// flush returns when all packs are in the place.
+// flush writes all pending blocks and waits until all packs are uploaded.
 func (p *packer) flush() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -195,14 +195,14 @@ func (p *packer) flush() error {
 	return err
 }
 
-// landed returns the packs that may be in the place.
+// attemptedPacks returns the packs that may exist in the backend.
 func (p *packer) landed() []packID {
 	p.arrived.Lock()
 	defer p.arrived.Unlock()
 	return slices.Clone(p.tried)
 }
 
-// drop removes the packs again. Nobody else may have heard of them.
+// removePacks deletes the packer's packs. No other process may know about them yet.
 func (p *packer) drop(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -7,15 +7,16 @@ import (
 	"sync"
 )
 
-// Owner says which process has put a notice, so that others on its host know at once when
-// it has died.
+// ProcessID identifies the process that wrote a notice, even if its PID is reused, so that other
+// processes on the same host detect its death immediately.
 type Owner struct {
-	Numbers string `json:"numbers,omitempty"` // where PID means something: a boot and its namespace
+	Numbers string `json:"numbers,omitempty"` // boot ID and PID namespace in which PID is valid
 	PID     int    `json:"pid,omitempty"`
-	Start   string `json:"start,omitempty"` // a later process with this PID has another
+	Start   string `json:"start,omitempty"` // start time, to detect PID reuse
 }
 
-// Self is this process.
+// CurrentProcess returns the identity of this process, or the zero value if /proc does not provide
+// it.
 var Self = sync.OnceValue(func() Owner {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	space, second := os.Readlink("/proc/self/ns/pid")
@@ -26,21 +27,23 @@ var Self = sync.OnceValue(func() Owner {
 	return Owner{strings.TrimSpace(string(boot)) + " " + space, os.Getpid(), start}
 })
 
-// startOf is when a process was started, in the kernel's words; empty if there is none.
+// processStartTime returns the starttime field of /proc/PID/stat, or "" if there is no such
+// process.
 func startOf(pid int) string {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return ""
 	}
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	const start = 22 - 3 // the state, which is the third, comes first here
+	const start = 22 - 3 // starttime is field 22, and fields begins at field 3
 	if len(fields) <= start {
 		return ""
 	}
 	return fields[start]
 }
 
-// Ended says whether the process is known to be no more.
+// HasExited reports whether the process is known to have exited. It is false for a process of
+// another host, boot or PID namespace.
 func (o Owner) Ended() bool {
 	return o.Numbers != "" && o.Numbers == Self().Numbers && startOf(o.PID) != o.Start
 }

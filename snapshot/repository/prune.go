@@ -12,15 +12,15 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// Pruned is what a Prune has done.
+// PruneResult is the result of Prune.
 type Pruned struct {
-	Packs   int   // that were removed
-	Freed   int64 // bytes, less those that were written
-	Waiting int64 // bytes that go with a later Prune: a writer is at work
+	Packs   int   // number of packs removed
+	Freed   int64 // bytes removed minus bytes rewritten
+	Waiting int64 // bytes left to a later Prune because a writer is active
 }
 
-// A pack is rewritten when this share of it is not needed, and small ones are put
-// together when there are many.
+// A pack is rewritten when more than 1/wasteDivisor of it is unreferenced. Small packs and small
+// index files are merged once there are mergeThreshold of them.
 const (
 	mostWaste = 4 // a quarter
 	mostSmall = 8
@@ -28,8 +28,9 @@ const (
 	smallFile = indexSize / 4
 )
 
-// Prune removes what no snapshot needs. Writers may be at work meanwhile, here and on
-// other hosts. ErrBusy if another prune is. ErrMissing if there is a catalog and Audit finds anything.
+// Prune removes the data that no snapshot references. Writers on this and other hosts may run
+// concurrently. Prune returns ErrBusy if another prune is running, and ErrMissing if
+// Options.Catalog is set and Audit has findings.
 func (r *Repository) Prune(ctx context.Context) (Pruned, error) {
 	p := pruner{r: r, mark: notice{Kind: pruning}}
 	if err := r.putNotice(ctx, &p.mark); err != nil {
@@ -50,14 +51,14 @@ type pruner struct {
 	done Pruned
 
 	seen  survey
-	table *table // that of the survey; what came later is not judged
-	limit int    // of its blocks
-	packs int    // in it
+	table *table // as of the survey; later packs are left alone
+	limit int    // number of blocks in table at the survey
+	packs int    // number of packs in table at the survey
 	files map[string]bool
-	need  []byte // of each block: whether this copy is the one that is needed, and as what
+	need  []byte // per block copy: 1<<kind if it is the copy to retain
 	known map[string]bool
 
-	rewritten []packID // the packs that it has made
+	rewritten []packID // packs that this prune created
 }
 
 func (p *pruner) prune(ctx context.Context) (err error) {
@@ -71,7 +72,7 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 		}
 	}
 	var listed catalog
-	if r.options.Catalog { // while the marks of crashed writers still explain their packs
+	if r.options.Catalog { // while the locks of crashed writers still explain their packs
 		if listed, err = r.guard(ctx); err != nil {
 			return err
 		}
@@ -92,7 +93,7 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 		return err
 	}
 	dead, partly := p.sort()
-	if err := p.remove(ctx, dead); err != nil { // first: the others may need the room
+	if err := p.remove(ctx, dead); err != nil { // first, because rewriting may need the space
 		return err
 	}
 	moved, err := p.rewrite(ctx, partly)
@@ -113,8 +114,8 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 	return p.merge(ctx)
 }
 
-// judge marks what snapshots need that it has not seen yet, and says which packs they
-// need for it.
+// markLive marks the blocks of the snapshots that it has not visited yet, and returns the packs
+// that those snapshots need.
 func (p *pruner) judge(ctx context.Context) (packs map[int]bool, err error) {
 	snapshots, err := p.r.Snapshots(ctx)
 	if err != nil {
@@ -153,7 +154,7 @@ func (p *pruner) judge(ctx context.Context) (packs map[int]bool, err error) {
 	return packs, nil
 }
 
-// sort returns the packs that nobody needs, and those that are to be rewritten.
+// classify returns the unreferenced packs and the packs to rewrite.
 func (p *pruner) sort() (dead, partly []int) {
 	p.r.mu.RLock()
 	defer p.r.mu.RUnlock()
@@ -189,8 +190,8 @@ func (p *pruner) sort() (dead, partly []int) {
 	return dead, partly
 }
 
-// rewrite puts what is needed of packs into new ones, and returns those of which nothing
-// is needed any more.
+// rewrite copies the live blocks of packs into new packs, and returns the packs that are no longer
+// needed.
 func (p *pruner) rewrite(ctx context.Context, packs []int) (moved []int, err error) {
 	if len(packs) == 0 {
 		return nil, nil
@@ -225,8 +226,8 @@ func (p *pruner) rewrite(ctx context.Context, packs []int) (moved []int, err err
 	return moved, p.r.renew(ctx, &p.mark)
 }
 
-// copy gives the needed blocks of a pack to a packer, and says whether it could read them
-// all, here or elsewhere.
+// copyLive adds the live blocks of a pack to packer. It reports whether it could read them all,
+// from this pack or another.
 func (p *pruner) copy(ctx context.Context, packer *packer, pack int) (whole bool, err error) {
 	r := p.r
 	r.mu.RLock()
@@ -258,9 +259,9 @@ func (p *pruner) copy(ctx context.Context, packer *packer, pack int) (whole bool
 	return whole, errors.Join(err, bad)
 }
 
-// remove dooms packs, and removes those that nobody can rely on: a writer whose mark is
-// not there yet will see the doom, and a snapshot whose writer has no mark any more is
-// there to be seen.
+// remove condemns packs and then deletes those that nobody can rely on. The order matters: a writer
+// that has not taken its lock yet will see the condemnation, and a writer that has released its
+// lock has left a visible snapshot.
 func (p *pruner) remove(ctx context.Context, packs []int) error {
 	if len(packs) == 0 {
 		return nil
@@ -302,8 +303,8 @@ func (p *pruner) remove(ctx context.Context, packs []int) error {
 	return r.removeNotice(ctx, d.id)
 }
 
-// writers returns the marks of those who are at work. Those that were given up went at the
-// beginning. Who has put one since is alive, whatever the clocks of the hosts say.
+// activeWriters returns the lock IDs of the active writers. Stale locks were removed at the start
+// of the prune, so a lock taken since then is live, whatever the hosts' clocks show.
 func (p *pruner) writers(ctx context.Context) (ids []string, err error) {
 	notices, err := p.r.notices(ctx)
 	for _, n := range notices {
@@ -314,7 +315,8 @@ func (p *pruner) writers(ctx context.Context) (ids []string, err error) {
 	return ids, err
 }
 
-// free says whether none of these writers can rely on a pack that is doomed.
+// canDelete reports whether none of these writers can rely on a condemned pack: there are no
+// writers, or all of them started after an earlier prune condemned the pack.
 func (p *pruner) free(id packID, writers []string) bool {
 	if len(writers) == 0 {
 		return true
@@ -328,8 +330,8 @@ func (p *pruner) free(id packID, writers []string) bool {
 	return false
 }
 
-// sweep removes the notices of earlier prunes, which this one has renewed as far as that
-// is needed, and files that were never finished.
+// sweep removes obsolete notices and unfinished temporary files. This prune has already renewed the
+// earlier condemnations that still apply.
 func (p *pruner) sweep(ctx context.Context) error {
 	r := p.r
 	there := func(id packID) bool { _, there := p.seen.sizes[id]; return there }
@@ -340,7 +342,8 @@ func (p *pruner) sweep(ctx context.Context) error {
 			}
 		}
 	}
-	// What a writer of now has begun was not there yet at the survey, or its writer was.
+	// Remove temporary files only if no writer is active. A writer that starts later cannot own a
+	// file that the survey saw.
 	if writers, err := p.writers(ctx); err != nil || len(writers) > 0 {
 		return err
 	}
@@ -354,7 +357,7 @@ func (p *pruner) sweep(ctx context.Context) error {
 	return r.reserve(ctx)
 }
 
-// merge writes index files anew that tell of packs that have gone, and small ones.
+// compactIndex rewrites the index files that list deleted packs, and merges small index files.
 func (p *pruner) merge(ctx context.Context) error {
 	r := p.r
 	type content struct {
@@ -393,7 +396,7 @@ func (p *pruner) merge(ctx context.Context) error {
 	if len(packs) > 0 {
 		if _, err := r.putIndex(ctx, packs); err != nil {
 			if errors.Is(err, ErrFull) {
-				return nil // an index that is behind is of no harm
+				return nil // a stale index is harmless
 			}
 			return err
 		}

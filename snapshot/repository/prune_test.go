@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// failing is a place in which one read of a whole frame fails.
+// failingBackend fails one read of a whole frame.
 type failing struct {
 	Place
 	with error
@@ -22,7 +22,7 @@ func (f *failing) Get(ctx context.Context, name string, offset, length int64) ([
 	return f.Place.Get(ctx, name, offset, length)
 }
 
-// TestPruneThatCannotRead leaves a pack of which it could not copy what is needed.
+// TestPruneThatCannotRead checks that a prune retains a pack whose live blocks it could not copy.
 func TestPruneThatCannotRead(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})

@@ -2,17 +2,18 @@ package repository
 
 import "io"
 
-// Renewed is a target that has something already.
+// SyncTarget is a Target that already has content, which SyncTo reads to avoid needless writes.
 type Renewed interface {
 	io.ReaderAt
 	Target
-	// Has says whether there may be anything but zeroes from from to before end. Where data ends is not
-	// asked for: to find that, a tmpfs looks at every page.
+	// Has reports whether [from, end) may contain non-zero bytes. It does not return where the data
+	// ends, because tmpfs would have to examine every page to find out.
 	Has(from, end int64) (bool, error)
 }
 
-// Renew makes a target, which is no shorter, have this stream. It may differ in these extents, nil: in
-// all. Then blocks that it has already are read there, and nothing is written for them.
+// SyncTo makes the target's content equal to the stream. The target must be at least as long as the
+// stream. If only is not nil, the target differs only in those extents. Otherwise SyncTo reads the
+// target and writes only the blocks whose hashes differ.
 func (s *Stream) Renew(to Renewed, only Extents) error {
 	if only != nil {
 		return s.WriteTo(to, only)

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// renewed is a file that counts what is written to it.
+// countingTarget is a SyncTarget that counts the bytes written to its file.
 type renewed struct {
 	fileSource
 	written *atomic.Int64
@@ -33,7 +33,7 @@ func (r renewed) Has(from, end int64) (bool, error) {
 
 func (r renewed) Punch(off, length int64) error { return punched{r.File}.Punch(off, length) }
 
-// TestRenew has a file that was changed here and there be as it was, by writing what differs alone.
+// TestSyncTo checks that SyncTo restores a modified file and writes only the blocks that differ.
 func TestRenew(t *testing.T) {
 	r, _ := newRepository(t, Options{})
 	random := rand.New(rand.NewPCG(8, 9))
@@ -50,7 +50,7 @@ func TestRenew(t *testing.T) {
 			changed = changed.Join(Extents{{at, at + 80}})
 		}
 		must(t, file.Truncate(int64(len(has))))
-		for at := 0; at < len(has); at += 4096 { // with holes
+		for at := 0; at < len(has); at += 4096 { // leave holes
 			if part := has[at:min(at+4096, len(has))]; !bytes.Equal(part, zeroes[:len(part)]) {
 				got(file.WriteAt(part, int64(at)))(t)
 			}

@@ -12,7 +12,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Directories of a place.
+// Directories in a backend.
 const (
 	packsDir     = "packs/"
 	indexDir     = "index/"
@@ -26,55 +26,55 @@ const (
 	blockSize = 64 << 10
 )
 
-// Options say how a repository is used.
+// Options configures an open repository.
 type Options struct {
-	// Key seals what leaves this host; what ends it as a line is not part of it.
-	// Empty: nothing is sealed.
+	// Key encrypts the repository. A trailing line ending is ignored. An empty key means no
+	// encryption.
 	Key []byte
-	// Alone says that no other process uses the place: what one has left that died
-	// needs no time to be given up.
+	// Exclusive declares that no other process uses the backend, so the locks of other processes
+	// are stale immediately.
 	Alone bool
-	// Writer names whoever writes and prunes, and is one process at a time, also after a restart of
-	// its host: what an earlier one has left needs no time to be given up. Empty: nobody is known.
+	// Writer is a stable name for the caller, which at most one process uses at a time, even across
+	// reboots. Locks that an earlier process left under the same name are stale immediately. Empty
+	// means anonymous.
 	Writer string
-	// Threads is how many blocks are hashed or compressed at a time; 0: as many as
-	// there are processors.
+	// Threads is how many blocks are hashed or compressed concurrently. The default is GOMAXPROCS.
 	Threads int
-	// Dense takes twice the processor time to save a tenth of the room: for places that
-	// are slow or dear.
+	// HighCompression takes twice the CPU time to save about 10% of the space. It suits slow or
+	// expensive backends.
 	Dense bool
-	// Catalog keeps a list of the records in the repository itself, and has Prune refuse a repository
-	// that lacks files. It is for repositories that users copy and share.
+	// Catalog maintains a list of the records inside the repository, and makes Prune refuse a
+	// repository that lacks files. It is meant for repositories that users copy and share.
 	Catalog bool
-	// Label names a snapshot in the catalog, for the day when its record is missing. It may be nil.
+	// Label returns a snapshot's label in the catalog, which identifies the snapshot if its record
+	// goes missing. Label may be nil.
 	Label func(Snapshot) string
 }
 
-// Repository is an open one. Its methods may be called at the same time. It has
-// nothing to close.
+// Repository is an open repository. It is safe for concurrent use and does not need to be closed.
 type Repository struct {
 	place   Place
 	options Options
 	header  header
 	box     box
 	now     func() time.Time
-	process string // tells its marks from those of a process that has died
-	pack    int    // bytes at which a pack is complete
-	index   int    // and an index file
+	process string // distinguishes its locks from those of a dead process
+	pack    int    // size at which a pack is finished
+	index   int    // size at which an index file is finished
 
-	threads chan struct{} // a token a thread at work
+	threads chan struct{} // one token per busy worker
 	encoder *zstd.Encoder
 	decoder *zstd.Decoder
 	frames  frameCache
 
-	loading sync.Mutex // one reads the index
+	loading sync.Mutex // serializes loading the index
 	mu      sync.RWMutex
-	table   *table                  // what the index says; replaced when packs have gone
-	records map[string]Snapshot     // that the last list had: they never change
-	changes map[string]*catalogFile // the catalog files that were read, by name
+	table   *table                  // the loaded index; replaced when packs disappear
+	records map[string]Snapshot     // cache of the last listing; records are immutable
+	changes map[string]*catalogFile // cache of catalog files, by name
 }
 
-// Init makes a repository in an empty place, and opens it.
+// Init creates a repository in an empty backend and opens it.
 func Init(ctx context.Context, place Place, options Options) (*Repository, error) {
 	options.Key = trimKey(options.Key)
 	switch _, err := place.Get(ctx, headerFile, 0, 1); {
@@ -117,8 +117,8 @@ func Init(ctx context.Context, place Place, options Options) (*Repository, error
 	return r, r.reserve(ctx)
 }
 
-// Open opens the repository of a place. ErrAway if there is none: a disk that is not
-// mounted looks like an empty directory. ErrKey if the key is not the right one.
+// Open opens the repository in a backend. It returns ErrUnreachable if there is none, because an
+// unmounted disk looks like an empty directory, and ErrWrongKey if the key does not match.
 func Open(ctx context.Context, place Place, options Options) (*Repository, error) {
 	options.Key = trimKey(options.Key)
 	h, err := readHeader(ctx, place)
@@ -150,8 +150,8 @@ func open(place Place, options Options, h header, master []byte) (*Repository, e
 	return r, err
 }
 
-// coders are what compresses and decompresses, by threads and level. All repositories of a process share
-// them, for each takes megabytes.
+// coders caches zstd encoders and decoders by thread count and level. Each takes megabytes of
+// memory, so all repositories in a process share them.
 var coders struct {
 	sync.Mutex
 	encoders map[[2]int]*zstd.Encoder
@@ -182,13 +182,13 @@ func codersFor(threads int, level zstd.EncoderLevel) (*zstd.Encoder, *zstd.Decod
 	return coders.encoders[key], coders.decoders[threads], nil
 }
 
-// ID is the repository's own; copies of it have the same.
+// ID returns the repository's unique ID. Copies of a repository have the same ID.
 func (r *Repository) ID() string { return r.header.ID }
 
-// Sealed says whether a key is needed to read it.
+// IsEncrypted reports whether a key is needed to read the repository.
 func (r *Repository) Sealed() bool { return r.box.master != nil }
 
-// run does work that takes a processor, in a goroutine, when there is a thread for it.
+// goWorker runs CPU-bound work in a goroutine as soon as a worker token is free.
 func (r *Repository) run(work func()) (done chan struct{}) {
 	done = make(chan struct{})
 	go func() {
@@ -202,14 +202,14 @@ func (r *Repository) run(work func()) (done chan struct{}) {
 
 const hexDigits = "0123456789abcdef"
 
-// newID is the name of a file: 128 random bits.
+// newID returns a file name of 128 random bits.
 func newID() string {
 	raw := make([]byte, 16)
 	_, _ = rand.Read(raw) // never fails
 	return fmt.Sprintf("%x", raw)
 }
 
-// goodID says whether a name can have come from newID.
+// isValidID reports whether id has the format that newID returns.
 func goodID(id string) bool {
 	for _, c := range id {
 		if (c < '0' || c > '9') && (c < 'a' || c > 'f') {

@@ -55,7 +55,8 @@ func TestKeepAndRead(t *testing.T) {
 	}
 }
 
-// TestCopyReadsWhatIsNew brings snapshots of this host into a sealed repository.
+// TestCopyReadsWhatIsNew checks that copying snapshots into an encrypted repository reads only the
+// blocks that it lacks.
 func TestCopyReadsWhatIsNew(t *testing.T) {
 	t.Parallel()
 	local, _ := newRepository(t, Options{})
@@ -63,7 +64,7 @@ func TestCopyReadsWhatIsNew(t *testing.T) {
 	disk := append(noise(1, 20<<20), make([]byte, 20<<20+7)...)
 	for _, change := range []struct {
 		at   int
-		read int64 // at most
+		read int64 // upper limit
 	}{{0, 20<<20 + blockSize}, {30 << 20, blockSize}, {5 << 20, blockSize}} {
 		copy(disk[change.at:], "changed")
 		s := keep(t, local, nil, disk, nil)
@@ -95,7 +96,7 @@ func TestChangedAndWriteTo(t *testing.T) {
 		s := keep(t, r, nil, next, nil)
 		stream := got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
 		changed := got(stream.Changed(before))(t)
-		// A disk that is as the old one becomes the next by what has changed alone.
+		// Writing only the changed extents must turn the old disk into the new one.
 		file := got(os.CreateTemp(t.TempDir(), ""))(t)
 		defer file.Close()
 		got(file.Write(disk))(t)
@@ -112,7 +113,7 @@ func TestChangedAndWriteTo(t *testing.T) {
 	}
 }
 
-// punched writes zeroes, as a file system without holes has it.
+// zeroFillTarget implements Punch by writing zeroes, like a file system without holes.
 type punched struct{ *os.File }
 
 func (p punched) Punch(off, length int64) error {
@@ -120,14 +121,15 @@ func (p punched) Punch(off, length int64) error {
 	return err
 }
 
-// TestCopyWithoutEmptyDirectories goes on with what a bucket's tools may have copied.
+// TestCopyWithoutEmptyDirectories checks that a repository stays usable after a copy that dropped
+// its empty directories, as S3 tools do.
 func TestCopyWithoutEmptyDirectories(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
 	s := keep(t, r, nil, noise(1, 1<<20), nil)
 	for _, dir := range []string{"packs", "index", "work"} {
 		for _, path := range got(filepath.Glob(filepath.Join(place.Path, dir, "?")))(t) {
-			_ = os.Remove(path) // if it is empty
+			_ = os.Remove(path) // succeeds only if empty
 		}
 	}
 	must(t, os.RemoveAll(filepath.Join(place.Path, "work")))

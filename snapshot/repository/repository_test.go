@@ -16,7 +16,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	stretch.Passes, stretch.Memory = 1, 64 // tests have no secrets
+	stretch.Passes, stretch.Memory = 1, 64 // a cheap KDF keeps the tests fast
 	os.Exit(shmtest.Main(m))
 }
 
@@ -35,7 +35,7 @@ func got[T any](value T, err error) func(t testing.TB) T {
 	}
 }
 
-// noise is content that no compressor makes smaller.
+// noise returns deterministic, incompressible data.
 func noise(seed uint64, length int) []byte {
 	data := make([]byte, length)
 	_, _ = rand.NewChaCha8([32]byte{0: byte(seed), 1: byte(seed >> 8), 2: byte(seed >> 16), 31: 7}).Read(data)
@@ -48,7 +48,7 @@ func newRepository(t testing.TB, options Options) (*Repository, *Directory) {
 	return got(Init(t.Context(), place, options))(t), place
 }
 
-// keep makes a snapshot of one disk.
+// storeSnapshot stores a snapshot of one disk.
 func keep(t testing.TB, r *Repository, parent *Snapshot, disk []byte, changed Extents) Snapshot {
 	t.Helper()
 	w := got(r.Begin(t.Context(), parent))(t)
@@ -62,8 +62,8 @@ func content(t testing.TB, r *Repository, s Snapshot) []byte {
 	return got(whole(got(r.OpenStream(t.Context(), s.ID, "disk"))(t), nil))(t)
 }
 
-// whole reads a stream at once, into buf if that has room: each block is compared with its name each time
-// that it is read from.
+// readStream reads a whole stream, into buf if that is large enough. It uses a single ReadAt,
+// because every read of a block hashes the block again.
 func whole(stream *Stream, buf []byte) ([]byte, error) {
 	data := slices.Grow(buf[:0], int(stream.Size()))[:stream.Size()]
 	_, err := stream.ReadAt(data, 0)
@@ -77,7 +77,8 @@ func same(t testing.TB, what string, have, want []byte) {
 	}
 }
 
-// TestCopyWithin reads and writes one repository, whose only thread must not wait for itself.
+// TestCopyWithin checks that copying a stream within a repository does not deadlock with a single
+// worker thread.
 func TestCopyWithin(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
@@ -124,7 +125,7 @@ func TestChangeKey(t *testing.T) {
 		t.Errorf("the old one: %v", err)
 	}
 	same(t, "by the new one", content(t, got(Open(t.Context(), place, Options{Key: next}))(t), s), noise(1, 100))
-	must(t, os.Truncate(filepath.Join(place.Path, headerFile), 10)) // there is a copy
+	must(t, os.Truncate(filepath.Join(place.Path, headerFile), 10)) // Open falls back to the header's copy
 	got(Open(t.Context(), place, Options{Key: next}))(t)
 }
 

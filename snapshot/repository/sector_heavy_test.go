@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// TestBadSector is damage like any other: a check goes on, and takes another copy.
+// TestBadSector checks that a read error counts as damage: a check continues and repairs from
+// another copy.
 func TestBadSector(t *testing.T) {
 	t.Parallel()
 	disk := noise(1, 4<<20)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// badSector is a place in which one byte of one file cannot be read.
+// badSector is a backend in which one byte of one file is unreadable.
 type badSector struct {
 	Place
 	path string
@@ -22,7 +22,8 @@ func (b badSector) Get(ctx context.Context, name string, offset, length int64) (
 	return b.Place.Get(ctx, name, offset, length)
 }
 
-// TestBadSectorAhead costs only the frame that has it.
+// TestBadSectorInReadahead checks that a bad sector within a readahead loses only the frame that
+// contains it.
 func TestBadSectorAhead(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})

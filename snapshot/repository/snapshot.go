@@ -12,37 +12,37 @@ import (
 	"unicode/utf8"
 )
 
-// Description is what people, and who asks for lists, want to know of a snapshot.
+// Description is the metadata that the caller stores with a snapshot and that listings return.
 type Description struct {
 	Guest  string    `json:"guest"`
 	Name   string    `json:"name,omitempty"`
 	Text   string    `json:"text,omitempty"`
-	Time   time.Time `json:"time"`             // the instant that it shows
-	Parent string    `json:"parent,omitempty"` // the ID of the one that the guest went on from
-	// More is the caller's own.
+	Time   time.Time `json:"time"`             // time of the capture
+	Parent string    `json:"parent,omitempty"` // ID of the snapshot that the guest continued from
+	// More holds arbitrary key-value pairs for the caller.
 	More map[string]string `json:"more,omitempty"`
 }
 
-// Snapshot is what a record says.
+// Snapshot is the content of a snapshot record.
 type Snapshot struct {
-	ID string `json:"-"` // the record's name
+	ID string `json:"-"` // the record's file name
 	Description
 	Parts []Part    `json:"parts"`
-	Added int64     `json:"added"` // bytes that it has added to the place
-	Done  time.Time `json:"done"`  // when it was complete
+	Added int64     `json:"added"` // bytes added to the backend
+	Done  time.Time `json:"done"`  // time of the commit
 }
 
-// Part is a stream or a blob.
+// Part is a stream or a blob in a snapshot.
 type Part struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	Blob bool   `json:"blob,omitempty"`
 	Root Hash   `json:"root"`
 
-	whole bool // while it is written
+	whole bool // set by the writer once the part is written
 }
 
-// Part returns the one with this name.
+// Part returns the part with that name.
 func (s Snapshot) Part(name string) (Part, bool) {
 	i := slices.IndexFunc(s.Parts, func(p Part) bool { return p.Name == name })
 	if i < 0 {
@@ -57,13 +57,15 @@ const (
 	mostStream = 1 << 50
 )
 
-// goodName says whether a part may have a name: callers make files of them.
+// isValidPartName reports whether name is safe as a part name. Callers use part names as file
+// names.
 func goodName(name string) bool {
 	return name != "" && name != "." && name != ".." && len(name) <= 128 && utf8.ValidString(name) &&
 		!strings.ContainsFunc(name, func(c rune) bool { return c == '/' || c == '\\' || !unicode.IsPrint(c) })
 }
 
-// parseRecord reads a record, which anyone may have written if there is no key.
+// parseRecord decodes and validates a record. In an unencrypted repository, anyone may have written
+// the record.
 func parseRecord(id string, data []byte) (s Snapshot, err error) {
 	if err := json.Unmarshal(data, &s); err != nil {
 		return s, fmt.Errorf("%w: snapshot %s: %w", ErrDamaged, id, err)
@@ -78,8 +80,8 @@ func parseRecord(id string, data []byte) (s Snapshot, err error) {
 	return s, nil
 }
 
-// Snapshots returns all, the eldest first. The error may be about some of them only, and
-// has a RecordError for each then.
+// Snapshots returns all snapshots, oldest first. If some records are damaged, it returns the other
+// snapshots and an error that contains a RecordError for each damaged record.
 func (r *Repository) Snapshots(ctx context.Context) (all []Snapshot, err error) {
 	var ids []string
 	if err := r.place.List(ctx, snapshotsDir, func(name string, _ int64) error {
@@ -100,7 +102,7 @@ func (r *Repository) Snapshots(ctx context.Context) (all []Snapshot, err error) 
 			return nil
 		}
 		read[i], bad[i] = r.Get(ctx, ids[i])
-		if errors.Is(bad[i], ErrNotFound) { // removed meanwhile
+		if errors.Is(bad[i], ErrNotFound) { // removed concurrently
 			read[i], bad[i] = Snapshot{}, nil
 		}
 		if errors.Is(bad[i], ErrDamaged) {
@@ -141,8 +143,8 @@ func (r *Repository) Get(ctx context.Context, id string) (Snapshot, error) {
 	return parseRecord(id, data)
 }
 
-// Remove removes a snapshot; the others stay as they are. What it alone needed takes
-// room until the next Prune.
+// Remove removes a snapshot without affecting any other. The next Prune frees the blocks that only
+// this snapshot referenced.
 func (r *Repository) Remove(ctx context.Context, id string) error {
 	if !goodID(id) {
 		return fmt.Errorf("snapshot %q: %w", id, ErrNotFound)

@@ -8,9 +8,9 @@ import (
 	"sync"
 )
 
-// Stream reads a stream of a snapshot, at several places at once if that is wanted. It
-// is a Source: to copy it into another repository is to write it there. It has nothing
-// to close; its reads end with the context that it was opened with.
+// Stream reads a stream of a snapshot and is safe for concurrent use. Stream implements Source, so
+// passing it to a Writer copies it to another repository. It does not need to be closed; its reads
+// use the context that it was opened with.
 type Stream struct {
 	ctx  context.Context
 	tree *tree
@@ -45,13 +45,13 @@ func (r *Repository) Blob(ctx context.Context, id, name string) ([]byte, error) 
 	return io.ReadAll(io.NewSectionReader(s, 0, s.Size()))
 }
 
-// With is the same stream, whose reads end with another context.
+// WithContext returns the same stream with ctx as the context of its reads.
 func (s *Stream) With(ctx context.Context) *Stream { return &Stream{ctx, s.tree} }
 
-// Size is the stream's length.
+// Size returns the stream's length in bytes.
 func (s *Stream) Size() int64 { return s.tree.size }
 
-// ReadAt reads holes as zeroes.
+// ReadAt implements io.ReaderAt. Holes read as zeroes.
 func (s *Stream) ReadAt(p []byte, off int64) (n int, err error) {
 	if off < 0 {
 		return 0, errors.New("read before the start of a stream")
@@ -81,7 +81,7 @@ func (s *Stream) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
-// Data returns the first run at or after from that is no hole; io.EOF if there is none.
+// Data returns the first run at or after from that is not a hole, or io.EOF if there is none.
 func (s *Stream) Data(from int64) (Extent, error) {
 	if from >= s.tree.size {
 		return Extent{}, io.EOF
@@ -94,8 +94,8 @@ func (s *Stream) Data(from int64) (Extent, error) {
 	return Extent{max(from, start*block), min(end*block, s.tree.size)}, nil
 }
 
-// Changed returns where s may differ from another stream of the same repository,
-// without reading either. What only the longer one has differs.
+// Changed returns the extents in which s may differ from another stream of the same repository. It
+// compares the hash trees and reads no data. The excess of the longer stream counts as changed.
 func (s *Stream) Changed(other *Stream) (changed Extents, err error) {
 	a, b := s.tree, other.tree
 	block, shorter := int64(a.block), min(a.size, b.size)
@@ -134,15 +134,15 @@ func (s *Stream) Changed(other *Stream) (changed Extents, err error) {
 	return changed, nil
 }
 
-// Target is where a stream is written to.
+// Target is the destination of WriteTo.
 type Target interface {
 	io.WriterAt
 	// Punch makes a range read as zeroes.
 	Punch(off, length int64) error
 }
 
-// WriteTo writes the parts of the stream that are in these extents, all for nil, to a
-// target, at several places at once. Holes are punched.
+// WriteTo writes the given extents of the stream to a target, or the whole stream if only is nil.
+// It writes concurrently and punches holes.
 func (s *Stream) WriteTo(to Target, only Extents) error {
 	if only == nil {
 		only = Extents{{0, s.tree.size}}
@@ -150,8 +150,8 @@ func (s *Stream) WriteTo(to Target, only Extents) error {
 	return s.pieces(only, func(s *Stream, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
 }
 
-// pieces calls each for every piece of these extents, from several goroutines. A piece is no
-// longer than buf, unless the whole piece is a hole.
+// forEachPiece calls each for every piece of these extents, from several goroutines. A piece is no
+// longer than buf unless the whole piece is a hole.
 func (s *Stream) pieces(only Extents, each func(s *Stream, from, end int64, buf []byte) error) error {
 	const piece = frameSize
 	ctx, cancel := context.WithCancelCause(s.ctx)
@@ -162,7 +162,7 @@ func (s *Stream) pieces(only Extents, each func(s *Stream, from, end int64, buf 
 		next int64
 		run  Extent // the first data at or after the last piece's start
 	)
-	take := func() (from, end int64, ok bool) { // the next piece
+	take := func() (from, end int64, ok bool) { // returns the next piece
 		mu.Lock()
 		defer mu.Unlock()
 		for ; len(only) > 0; only = only[1:] {
@@ -199,7 +199,8 @@ func (s *Stream) pieces(only Extents, each func(s *Stream, from, end int64, buf 
 	return context.Cause(ctx)
 }
 
-// write writes the bytes from from to before end. No run of data in them may be longer than buf.
+// write writes the range [from, end) to the target. No data run in the range may be longer than
+// buf.
 func (s *Stream) write(to Target, from, end int64, buf []byte) error {
 	for from < end {
 		run, err := s.Data(from)

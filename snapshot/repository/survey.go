@@ -5,17 +5,17 @@ import (
 	"slices"
 )
 
-// survey is what was found in a place after a mark was put.
+// survey is the state of the backend as seen after taking a lock.
 type survey struct {
 	sizes   map[packID]int64
-	strange []string  // files that no repository has put
-	notices []notice  // of others
-	adopted []indexed // packs that no index had
-	careful bool      // some packs of the index are not to be relied on
+	strange []string  // files with unexpected names
+	notices []notice  // without the caller's lock
+	adopted []indexed // packs that were in no index
+	careful bool      // some indexed packs cannot be relied on
 }
 
-// survey looks for what a writer may rely on, and says so in the table. The mark own
-// must be in the place already.
+// survey determines which packs a writer may rely on and records the result in the table. The lock
+// with the ID ownLock must already exist in the backend.
 func (r *Repository) survey(ctx context.Context, own string) (s survey, err error) {
 	if s.notices, err = r.notices(ctx); err != nil {
 		return s, err
@@ -53,7 +53,7 @@ func (r *Repository) survey(ctx context.Context, own string) (s survey, err erro
 			damaged[id] = damaged[id] || n.Kind == suspect
 		}
 	}
-	if !busy { // or they belong to somebody who may remove them
+	if !busy { // otherwise their owner may still remove them
 		if err = r.adopt(ctx, t, s.sizes, true); err != nil {
 			return s, err
 		}
@@ -66,14 +66,14 @@ func (r *Repository) survey(ctx context.Context, own string) (s survey, err erro
 		p.whole = there && size == p.size && !damaged[p.id]
 		p.trusted = p.whole && !doomed[p.id] && (p.file != "" || !busy)
 		s.careful = s.careful || !p.trusted
-		if there && p.file == "" && !busy { // also those that were found earlier
+		if there && p.file == "" && !busy { // includes packs adopted earlier
 			s.adopted = append(s.adopted, t.indexed(i))
 		}
 	}
 	return s, nil
 }
 
-// packs returns what a doom or a suspicion is about.
+// packs returns the packs that a condemnation or damage notice lists.
 func (n notice) packs() (ids []packID) {
 	for _, name := range n.Packs {
 		if id, ok := parsePack(packsDir + name[:min(1, len(name))] + "/" + name); ok {

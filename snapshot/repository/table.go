@@ -6,31 +6,31 @@ import (
 	"sort"
 )
 
-// table is what is known of packs, in memory: which block is where. A block may be in
-// several packs. The zero value is empty.
+// table is the in-memory index that maps block hashes to their locations in packs. A block may be
+// in several packs. The zero value is an empty table.
 type table struct {
-	files  map[string]bool // index files that it has, also damaged ones
+	files  map[string]bool // loaded index files, including damaged ones
 	packs  []packState
 	byID   map[packID]uint32
 	frames []frameState
 	blocks []blockState
-	slots  []uint32 // open addressing by hash: 1 + an index of blocks
+	slots  []uint32 // open-addressing hash table of 1 + index into blocks
 
-	searched bool // for packs that no index has; guarded by Repository.loading
+	searched bool // findUnindexedPacks has run; guarded by Repository.loading
 }
 
 type packState struct {
 	id      packID
 	size    int64
-	file    string // the index file that it was first found in; "": none
-	first   uint32 // of its frames; they end where the next pack's begin
-	whole   bool   // it was there, and is not known to be damaged
-	trusted bool   // it was whole and not doomed when that was last looked for
+	file    string // first index file that listed the pack, or ""
+	first   uint32 // first frame; the next pack's first frame ends the range
+	whole   bool   // present and not known to be damaged
+	trusted bool   // intact and not condemned at the last survey
 }
 
 type frameState struct {
 	pack, at, stored, raw uint32
-	first                 uint32 // of its blocks; they end where the next frame's begin
+	first                 uint32 // first block; the next frame's first block ends the range
 	packed                bool
 }
 
@@ -39,21 +39,21 @@ type blockState struct {
 	frame, at, length uint32
 }
 
-// location is where a copy of a block is.
+// location is the position of one copy of a block.
 type location struct {
 	frameID
 	stored, raw int
 	packed      bool
-	at, length  int // in the frame's content
+	at, length  int // within the frame's content
 }
 
-// frameID names a frame for good.
+// frameID identifies a frame permanently, by its pack and offset.
 type frameID struct {
 	pack packID
 	at   int64
 }
 
-// add takes in a pack; one that is known already is left as it is, but for its first index file.
+// add adds a pack to the table. For a known pack, it only sets the index file if none is recorded.
 func (t *table) add(p indexed, file string, trusted bool) error {
 	if i, known := t.byID[p.id]; known {
 		if t.packs[i].file == "" {
@@ -83,7 +83,7 @@ func (t *table) add(p indexed, file string, trusted bool) error {
 	})
 }
 
-// file remembers that an index file was read.
+// addFile records that an index file was loaded.
 func (t *table) file(name string) {
 	if t.files == nil {
 		t.files = map[string]bool{}
@@ -91,13 +91,13 @@ func (t *table) file(name string) {
 	t.files[name] = true
 }
 
-// trusts says whether a pack is known and trusted.
+// trustsPack reports whether a pack is known and trusted.
 func (t *table) trusts(id packID) bool {
 	i, known := t.byID[id]
 	return known && t.packs[i].trusted
 }
 
-// framesOf returns the range of a pack's frames, and blocksOf that of a frame's blocks.
+// framesOf returns the index range of a pack's frames. blocksOf does the same for a frame's blocks.
 func (t *table) framesOf(pack int) (from, end int) {
 	if end = len(t.frames); pack+1 < len(t.packs) {
 		end = int(t.packs[pack+1].first)
@@ -112,7 +112,7 @@ func (t *table) blocksOf(frame int) (from, end int) {
 	return int(t.frames[frame].first), end
 }
 
-// indexed is a pack as it was added.
+// indexEntry reconstructs the entry from which a pack was added.
 func (t *table) indexed(pack int) indexed {
 	p := indexed{id: t.packs[pack].id, size: t.packs[pack].size}
 	from, end := t.framesOf(pack)
@@ -127,7 +127,7 @@ func (t *table) indexed(pack int) indexed {
 	return p
 }
 
-// grow makes room for so many blocks.
+// grow ensures capacity for count blocks.
 func (t *table) grow(count int) {
 	t.blocks = slices.Grow(t.blocks, max(0, count-len(t.blocks)))
 	size := max(len(t.slots), 1024)
@@ -155,7 +155,7 @@ func (t *table) put(entry uint32) {
 	t.slots[i] = entry
 }
 
-// copies gives the indexes in blocks of every copy of a block, until yield has enough.
+// copies iterates over the indexes in t.blocks of every copy of a block.
 func (t *table) copies(h Hash) func(yield func(i int) bool) {
 	return func(yield func(int) bool) {
 		if len(t.slots) == 0 {
@@ -173,7 +173,7 @@ func (t *table) packOf(block int) *packState {
 	return &t.packs[t.frames[t.blocks[block].frame].pack]
 }
 
-// trusted says whether a new snapshot may rely on a block being there.
+// hasTrustedCopy reports whether a new snapshot may reference a block without storing it.
 func (t *table) trusted(h Hash) bool {
 	for i := range t.copies(h) {
 		if t.packOf(i).trusted {
@@ -183,7 +183,8 @@ func (t *table) trusted(h Hash) bool {
 	return h == hole
 }
 
-// whole says whether a copy of a block should be right.
+// hasIntactCopy reports whether a copy of a block is in a pack that is present and not known to be
+// damaged.
 func (t *table) whole(h Hash) bool {
 	for i := range t.copies(h) {
 		if t.packOf(i).whole {
@@ -193,7 +194,7 @@ func (t *table) whole(h Hash) bool {
 	return false
 }
 
-// locate returns every copy of a block, the trusted ones first.
+// locate returns every copy of a block, trusted copies first.
 func (t *table) locate(h Hash) (found []location) {
 	good := 0
 	for i := range t.copies(h) {
@@ -214,13 +215,13 @@ func (t *table) location(i int) location {
 	return l
 }
 
-// frame is the location of a whole frame.
+// frame returns the location of a whole frame.
 func (t *table) frame(i int) location {
 	f := t.frames[i]
 	return location{frameID: frameID{t.packs[f.pack].id, int64(f.at)}, stored: int(f.stored), raw: int(f.raw), packed: f.packed}
 }
 
-// following returns the next frames of a pack, most at the most.
+// following returns up to limit frames that follow l in its pack.
 func (t *table) following(l location, most int) (next []location) {
 	pack, known := t.byID[l.pack]
 	if !known {

@@ -7,13 +7,14 @@ import (
 	"sync"
 )
 
-// A stream's blocks are named by a list of hashes. The list is cut into nodes, whose
-// hashes are again a list, until there is one node: the root. Nodes are stored as
-// blocks are, so that what two snapshots have in common is there once, and a part of a
-// node's size of the stream that is the same is known to be by one comparison.
-const fan = 256 // hashes a node
+// The block hashes of a stream form a Merkle tree. The list of hashes is split into nodes, whose
+// hashes form the next list, until a single root node remains. Nodes are stored like blocks, so
+// snapshots share their common subtrees, and one comparison shows that the whole range under a node
+// is unchanged.
+const fan = 256 // hashes per node
 
-// shape is how many names each level has: blocks, lowest nodes, ..., 1.
+// levelSizes returns the number of hashes at each level of a tree: blocks, leaf nodes, and so on up
+// to the root.
 func shape(size int64, block int) []int64 {
 	levels := []int64{(size + int64(block) - 1) / int64(block)}
 	for levels[len(levels)-1] > 1 || len(levels) == 1 {
@@ -31,13 +32,13 @@ func span(level int) int64 {
 	return blocks
 }
 
-// sameRange reports whether a node that would end at byte end if it were full covers the same
-// bytes in streams of sizes a and b. Only then can the two names be compared or exchanged.
+// sameRange reports whether a node that would end at byte end if it were full covers the same bytes
+// in streams of sizes a and b. Only then can the two hashes be compared or exchanged.
 func sameRange(a, b, end int64) bool { return a == b || end <= min(a, b) }
 
-// builder makes a tree from the names of a stream's blocks, in order.
+// treeBuilder builds a tree from a stream's block hashes, which are added in order.
 type builder struct {
-	levels [][]byte // names that have no node yet
+	levels [][]byte // hashes not yet in a node
 	store  func(node []byte) (Hash, error)
 }
 
@@ -45,8 +46,8 @@ func newBuilder(size int64, block int, store func([]byte) (Hash, error)) *builde
 	return &builder{make([][]byte, len(shape(size, block))), store}
 }
 
-// add takes the next name of a level: 0 for a block, higher for a node. All lower levels must
-// be empty.
+// add appends the next hash of a level: 0 for a block, higher for a node. All lower levels must be
+// empty.
 func (b *builder) add(level int, h Hash) error {
 	b.levels[level] = append(b.levels[level], h[:]...)
 	if len(b.levels[level]) < fan*hashSize || level == len(b.levels)-1 {
@@ -79,7 +80,7 @@ func (b *builder) root() (Hash, error) {
 	return Hash(b.levels[top]), nil
 }
 
-// tree reads the names of a stream's blocks.
+// tree reads the hash tree of a stream.
 type tree struct {
 	r      *Repository
 	root   Hash
@@ -96,13 +97,13 @@ type nodeAt struct {
 	index int64
 }
 
-const mostNodes = 1024 // in memory, of 6 KiB
+const mostNodes = 1024 // 6 KiB each
 
 func (r *Repository) tree(root Hash, size int64) *tree {
 	return &tree{r: r, root: root, block: r.header.Block, size: size, levels: shape(size, r.header.Block), nodes: map[nodeAt][]byte{}}
 }
 
-// name returns that of a block (level 0) or a node.
+// hashAt returns the hash of a block (level 0) or a node.
 func (t *tree) name(ctx context.Context, level int, index int64) (Hash, error) {
 	if level == len(t.levels)-1 {
 		return t.root, nil
@@ -114,7 +115,7 @@ func (t *tree) name(ctx context.Context, level int, index int64) (Hash, error) {
 	return Hash(node[index%fan*hashSize:]), nil
 }
 
-// node returns the names in one; nil if all are holes.
+// node returns the child hashes of a node, or nil if all children are holes.
 func (t *tree) node(ctx context.Context, level int, index int64) ([]byte, error) {
 	at := nodeAt{level, index}
 	t.mu.Lock()
@@ -131,7 +132,7 @@ func (t *tree) node(ctx context.Context, level int, index int64) ([]byte, error)
 		if node, err = t.r.block(ctx, h, nodeSize(t.levels, level, index)); err != nil {
 			return nil, err
 		}
-		node = bytes.Clone(node) // or it would hold its whole frame
+		node = bytes.Clone(node) // do not pin the whole frame in memory
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -142,18 +143,18 @@ func (t *tree) node(ctx context.Context, level int, index int64) ([]byte, error)
 	return node, nil
 }
 
-// nodeSize is that of a node in bytes: all but the last of a level are full.
+// nodeSize returns a node's size in bytes. All nodes but the last of a level are full.
 func nodeSize(levels []int64, level int, index int64) int {
 	return int(min(fan, levels[level-1]-index*fan)) * hashSize
 }
 
-// length is that of a block in bytes.
+// blockLength returns a block's length in bytes.
 func (t *tree) length(index int64) int {
 	return int(min(int64(t.block), t.size-index*int64(t.block)))
 }
 
-// data returns the first run of blocks, at or after from, that are no holes; io.EOF if
-// there is none. A run ends with its node at the latest.
+// nextData returns the first run of blocks at or after from that are not holes, or io.EOF if there
+// is none. A run never extends past its leaf node.
 func (t *tree) data(ctx context.Context, from int64) (start, end int64, err error) {
 	for i := from; i < t.levels[0]; {
 		// The highest node that contains block i and is a hole is skipped in one step.

@@ -2,16 +2,16 @@ package repository
 
 import "context"
 
-// walker visits every block that snapshots need, lists included, and each list once. A
-// list that is damaged ends it: nobody can say what it needed.
+// walker visits every block that snapshots reference, including tree nodes, and visits each node
+// once. A damaged node ends the walk, because the blocks below it are unknown.
 type walker struct {
 	r     *Repository
 	lists map[listKey]struct{}
 	each  func(h Hash, length, kind int)
 }
 
-// listKey has the level and the length, for a stream may have a block that looks like
-// a list.
+// visitKey includes the level and the length, because a data block may have the same content as a
+// tree node.
 type listKey struct {
 	h             Hash
 	level, length int

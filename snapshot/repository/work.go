@@ -11,28 +11,28 @@ import (
 	"time"
 )
 
-// patience is how long a mark holds that nobody renews. Who has put it gives up after
-// half of that: the clocks of the hosts that share a place may differ by the rest.
+// lockTimeout is how long a lock stays valid without a refresh. Its holder gives up after half that
+// time; the other half allows for clock skew between the hosts that share a backend.
 const patience = 3 * time.Hour
 
-// ahead is how far the clock of another host may be before this one's. A mark of a later time is
-// one that nobody could wait for.
+// maxFutureSkew is how far ahead of this host's clock a lock's time may be. A lock that is dated
+// later is stale, because nobody could wait for it to expire.
 const ahead = 24 * time.Hour
 
-// process names this one.
+// processToken identifies this process in notices.
 var process = rand.Text()
 
-// notice is a small file in work/, by which processes that share a place know of each
-// other. It has no secrets and is not sealed.
+// notice is a small file in work/ through which the processes that share a backend coordinate: a
+// lock, or a list of packs not to rely on. A notice holds no secrets and is not encrypted.
 type notice struct {
 	Kind    noticeKind `json:"kind"`
-	Host    string     `json:"host,omitempty"` // where nothing is secret
+	Host    string     `json:"host,omitempty"` // only in unencrypted repositories
 	Process string     `json:"process"`
-	Writer  string     `json:"writer,omitempty"` // that of Options
+	Writer  string     `json:"writer,omitempty"` // Options.Writer
 	Owner
-	Time  time.Time `json:"time"`            // when it was put or renewed
-	Packs []string  `json:"packs,omitempty"` // of a doom
-	After []string  `json:"after,omitempty"` // of a doom: writers that may rely on its packs; null: not looked for yet
+	Time  time.Time `json:"time"`            // of the last write or refresh
+	Packs []string  `json:"packs,omitempty"` // condemned or damaged packs
+	After []string  `json:"after,omitempty"` // writers that may rely on the condemned packs; empty until listed
 
 	id string
 }
@@ -40,10 +40,10 @@ type notice struct {
 type noticeKind string
 
 const (
-	writing noticeKind = "write" // a writer is at work
+	writing noticeKind = "write" // a writer's lock
 	pruning noticeKind = "prune"
 	doom    noticeKind = "doom"   // nothing new may rely on these packs
-	suspect noticeKind = "damage" // the same, for they are damaged; kept while they are needed
+	suspect noticeKind = "damage" // likewise, because of damage; stays while the packs exist
 )
 
 const mostNotice = 64 << 20
@@ -75,15 +75,15 @@ func (r *Repository) putRaw(ctx context.Context, n notice) error {
 	return err
 }
 
-// reserveFile keeps room for notices, without which nothing could be removed from a
-// place that is full.
+// reserveFile reserves space for notices, without which nothing could be removed from a full
+// backend.
 const reserveFile = workDir + "reserve"
 
-// reserve puts the reserve if it is not there and there is room.
+// ensureReserve creates the reserve file if it is missing and there is space.
 func (r *Repository) reserve(ctx context.Context) error {
 	_, err := r.place.Get(ctx, reserveFile, 0, 1)
 	if errors.Is(err, ErrNotFound) {
-		random := make([]byte, 256<<10) // or a file system that compresses would keep no room
+		random := make([]byte, 256<<10) // zeroes would reserve nothing on a compressing file system
 		_, _ = rand.Read(random)        // never fails
 		err = r.place.Put(ctx, reserveFile, random)
 	}
@@ -97,8 +97,8 @@ func (r *Repository) removeNotice(ctx context.Context, id string) error {
 	return r.place.Remove(ctx, workDir+id)
 }
 
-// renew says again that a writer or a prune is at work. ErrOverdue if somebody has given
-// it up, or may be about to.
+// refreshLock renews the lock of a writer or a prune. It returns ErrLockExpired if another process
+// has removed the lock or may be about to.
 func (r *Repository) renew(ctx context.Context, n *notice) error {
 	_, err := r.place.Get(ctx, workDir+n.id, 0, 1)
 	if errors.Is(err, ErrNotFound) || err == nil && r.now().Sub(n.Time) > patience/2 {
@@ -110,7 +110,7 @@ func (r *Repository) renew(ctx context.Context, n *notice) error {
 	return r.putNotice(ctx, n)
 }
 
-// touch renews a mark that is not quite new.
+// refreshLockIfDue refreshes a lock unless it was written recently.
 func (r *Repository) touch(ctx context.Context, n *notice) error {
 	if r.now().Sub(n.Time) < patience/20 {
 		return nil
@@ -118,7 +118,7 @@ func (r *Repository) touch(ctx context.Context, n *notice) error {
 	return r.renew(ctx, n)
 }
 
-// alive says whether the one who has put a mark may still be at work.
+// isLive reports whether a lock's holder may still be active.
 func (r *Repository) alive(n notice) bool {
 	if r.options.Alone {
 		return n.Process == r.process
@@ -127,13 +127,13 @@ func (r *Repository) alive(n notice) bool {
 	return !r.ended(n) && age < patience && age > -ahead
 }
 
-// ended says whether the one who has put a mark is known to be no more.
+// holderExited reports whether a lock's holder is known to have exited.
 func (r *Repository) ended(n notice) bool {
 	return n.Ended() || n.Writer != "" && n.Writer == r.options.Writer && n.Process != r.process
 }
 
-// notices reads what there is in work/. One that makes no sense is left out: who reads
-// it too early sees none, for they are complete or absent.
+// notices reads the notices in work/. Malformed files are skipped: notices are written atomically,
+// so a malformed file is never a notice in progress.
 func (r *Repository) notices(ctx context.Context) (found []notice, err error) {
 	var names []string
 	if err := r.place.List(ctx, workDir, func(name string, _ int64) error {

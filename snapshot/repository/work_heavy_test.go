@@ -6,13 +6,14 @@ import (
 	"testing"
 )
 
-// TestParentGoesAmidAPrune has a prune find a dead pack, on which a writer relies that it
-// sees at work. That one commits; the next begins with its snapshot as the parent, which
-// is removed before the prune looks for snapshots again.
+// TestParentRemovedDuringPrune checks a race with a prune that has found an unreferenced pack. An
+// active writer relies on the pack and commits. A second writer uses that snapshot as its parent,
+// and the parent is removed before the prune lists the snapshots again. The second snapshot must be
+// intact.
 func TestParentGoesAmidAPrune(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
-	disk := append(noise(1, 4<<20), make([]byte, 20<<20)...) // more than one lowest node
+	disk := append(noise(1, 4<<20), make([]byte, 20<<20)...) // more than one leaf node
 	gone := keep(t, r, nil, disk, nil)
 	must(t, r.Remove(t.Context(), gone.ID))
 	first := got(r.Begin(t.Context(), nil))(t)
@@ -25,11 +26,11 @@ func TestParentGoesAmidAPrune(t *testing.T) {
 	way.list = func(prefix string) {
 		switch prefix {
 		case workDir:
-			if works++; works == 2 { // after the doom
+			if works++; works == 2 { // after the packs are condemned
 				gone = got(first.Commit(t.Context(), Description{}))(t)
 			}
 		case snapshotsDir:
-			if snapshots++; snapshots == 3 { // after the survey and the first judgement
+			if snapshots++; snapshots == 3 { // after the survey and the first markLive
 				next = got(r.Begin(t.Context(), &gone))(t)
 				must(t, next.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), Extents{}))
 				must(t, r.Remove(t.Context(), gone.ID))

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// TestDeadWriterIsKnown: what a process has left that was killed goes with the next prune.
+// TestDeadWriterIsDetected checks that the next prune removes the packs of a killed process on this
+// host, without waiting for its lock to expire.
 func TestDeadWriterIsKnown(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
@@ -46,7 +47,7 @@ func TestDeadWriterIsKnown(t *testing.T) {
 	}
 }
 
-// hooked is a place that tells of lists and files before they are made.
+// hookedBackend calls a hook before each List and Put.
 type hooked struct {
 	Place
 	list func(prefix string)
@@ -67,7 +68,8 @@ func (h *hooked) List(ctx context.Context, prefix string, each func(string, int6
 	return h.Place.List(ctx, prefix, each)
 }
 
-// TestParentThatIsGone is what a caller has who remembers a snapshot that was removed.
+// TestRemovedParent checks that a snapshot is complete even if its parent has been removed and
+// pruned.
 func TestParentThatIsGone(t *testing.T) {
 	t.Parallel()
 	r, _ := newRepository(t, Options{})
@@ -78,8 +80,8 @@ func TestParentThatIsGone(t *testing.T) {
 	same(t, "the disk", content(t, r, keep(t, r, &gone, disk, Extents{})), disk)
 }
 
-// TestPruneWithAnotherClock takes a writer for dead in the moment in which it commits. There is
-// no snapshot then: it would lack what was removed.
+// TestPruneWithSkewedClock checks that Commit fails if a prune with a skewed clock expires the
+// writer's lock during the commit. The snapshot would otherwise lack the pruned packs.
 func TestPruneWithAnotherClock(t *testing.T) {
 	t.Parallel()
 	way := &hooked{}
@@ -105,8 +107,8 @@ func TestPruneWithAnotherClock(t *testing.T) {
 	}
 }
 
-// TestPruneByAClockAhead has a host whose clock is hours ahead find a dead pack. A writer on another
-// host begins meanwhile, and has the same blocks.
+// TestPruneWithFastClock checks that a prune whose clock is hours ahead retains an unreferenced
+// pack if a writer on another host starts to reuse its blocks.
 func TestPruneByAClockAhead(t *testing.T) {
 	t.Parallel()
 	r, place := newRepository(t, Options{})
@@ -123,7 +125,7 @@ func TestPruneByAClockAhead(t *testing.T) {
 		if prefix != snapshotsDir {
 			return
 		}
-		if snapshots++; snapshots == 2 { // after the survey, before the doom
+		if snapshots++; snapshots == 2 { // after the survey, before the packs are condemned
 			w = got(r.Begin(t.Context(), nil))(t)
 			must(t, w.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 		}
@@ -133,8 +135,8 @@ func TestPruneByAClockAhead(t *testing.T) {
 	same(t, "the disk", content(t, got(Open(t.Context(), place, Options{}))(t), kept), disk)
 }
 
-// TestWriterAfterAPowerCut goes on where it was cut off at once, and a prune that was is no other
-// one's.
+// TestWriterAfterPowerFailure checks that a writer with the same Options.Writer name reuses its
+// packs immediately after a reboot, and is not blocked by its own earlier prune lock.
 func TestWriterAfterAPowerCut(t *testing.T) {
 	t.Parallel()
 	_, place := newRepository(t, Options{})
@@ -169,7 +171,8 @@ func TestWriterAfterAPowerCut(t *testing.T) {
 	}
 }
 
-// TestMarkOfTheFuture is one that a host has left which died while its clock was years ahead.
+// TestLockFromTheFuture checks that a lock is stale if it was left by a host whose clock was years
+// ahead.
 func TestMarkOfTheFuture(t *testing.T) {
 	t.Parallel()
 	r, _ := newRepository(t, Options{})

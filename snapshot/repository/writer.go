@@ -12,15 +12,14 @@ import (
 	"time"
 )
 
-// Writer makes one snapshot. Streams may be written at the same time. It ends with
-// Commit or Abort; one that does not, as in a crash, leaves what it has put for the next
-// one to use, or for Prune.
+// Writer creates one snapshot. Its streams may be written concurrently. A Writer ends with Commit
+// or Abort. After a crash its packs remain, for the next writer to reuse or for Prune to remove.
 type Writer struct {
 	r       *Repository
 	ctx     context.Context
 	parent  *Snapshot
-	parents map[string]*Snapshot // of streams that have another one
-	careful bool                 // blocks of the parent may be gone, or go
+	parents map[string]*Snapshot // per-stream overrides of parent
+	careful bool                 // the parent's blocks may be gone or about to go
 	adopted []indexed
 	packer  *packer
 	read    atomic.Int64
@@ -31,7 +30,7 @@ type Writer struct {
 	mu    sync.Mutex
 	parts []Part
 	ended bool
-	known bool // others may rely on the packs
+	known bool // other writers may rely on the packs
 }
 
 func (r *Repository) newWriter(ctx context.Context, parent *Snapshot) *Writer {
@@ -39,8 +38,8 @@ func (r *Repository) newWriter(ctx context.Context, parent *Snapshot) *Writer {
 	return &Writer{r: r, ctx: ctx, parent: parent, packer: packer, mark: notice{Kind: writing, id: packer.writer.String()}}
 }
 
-// Begin begins a snapshot. Its streams may have changed only in part since the
-// parent, which may be nil. ctx ends the whole writer.
+// Begin starts a snapshot. parent, which may be nil, supplies the unchanged ranges of the streams.
+// Cancelling ctx cancels the whole writer.
 func (r *Repository) Begin(ctx context.Context, parent *Snapshot) (*Writer, error) {
 	w := r.newWriter(ctx, parent)
 	if err := r.putNotice(ctx, &w.mark); err != nil {
@@ -55,14 +54,14 @@ func (r *Repository) Begin(ctx context.Context, parent *Snapshot) (*Writer, erro
 		if there, err := r.has(ctx, parent); err != nil {
 			return nil, errors.Join(err, w.Abort())
 		} else if !there {
-			w.parent = nil // what it had may go: all is read
+			w.parent = nil // its blocks may be pruned, so read everything
 		}
 	}
 	return w, nil
 }
 
-// has says whether a snapshot is still there. What it needs stays for a writer whose mark was
-// put before.
+// snapshotExists reports whether a snapshot's record still exists. If it does, its blocks stay
+// available to a writer that took its lock before the call.
 func (r *Repository) has(ctx context.Context, s *Snapshot) (bool, error) {
 	_, err := r.place.Get(ctx, snapshotsDir+s.ID, 0, 1)
 	if errors.Is(err, ErrNotFound) {
@@ -71,8 +70,8 @@ func (r *Repository) has(ctx context.Context, s *Snapshot) (bool, error) {
 	return err == nil, err
 }
 
-// Since has the stream of this name be compared with that of another snapshot than the parent.
-// ErrNotFound if it is gone. It is not for several goroutines.
+// SetStreamParent makes the named stream incremental to another snapshot than the writer's parent.
+// It returns ErrNotFound if that snapshot is gone. It is not safe for concurrent use.
 func (w *Writer) Since(ctx context.Context, name string, parent *Snapshot) error {
 	there, err := w.r.has(ctx, parent)
 	if err == nil && !there {
@@ -85,18 +84,17 @@ func (w *Writer) Since(ctx context.Context, name string, parent *Snapshot) error
 	return err
 }
 
-// Read is how many bytes of content have been read so far, and Added how many were
-// added to the place.
+// BytesRead returns how many bytes of content have been read so far.
 func (w *Writer) Read() int64 { return w.read.Load() }
 
-// Added is how many bytes were added to the place so far.
+// BytesAdded returns how many bytes have been added to the backend so far.
 func (w *Writer) Added() int64 {
 	w.packer.arrived.Lock()
 	defer w.packer.arrived.Unlock()
 	return w.packer.stored
 }
 
-// Blob adds what is small and read at once.
+// AddBlob adds a small part that is read as a whole.
 func (w *Writer) Blob(name string, data []byte) error {
 	if len(data) > mostBlob {
 		return fmt.Errorf("%q has %d bytes: make it a stream", name, len(data))
@@ -104,15 +102,15 @@ func (w *Writer) Blob(name string, data []byte) error {
 	return w.write(w.ctx, Part{Name: name, Size: int64(len(data)), Blob: true}, BytesSource(data), nil, ofStream)
 }
 
-// Stream adds a stream of this size. Changed says where it may differ from the parent's
-// stream of this name, and nothing else is read then; nil: it is not known. Of content that
-// is a Stream, also of another repository, only blocks are read that are not here yet.
+// AddStream adds a stream of size bytes. changed lists where the content may differ from the
+// parent's stream of that name, and only those extents are read; nil means unknown. If content is a
+// Stream of any repository, only the blocks that this repository lacks are read.
 func (w *Writer) Stream(ctx context.Context, name string, size int64, content Source, changed Extents) error {
 	return w.write(ctx, Part{Name: name, Size: size}, content, changed, ofStream)
 }
 
-// Scattered is Stream for one that is read here and there. Each block is compressed by itself,
-// which takes a little more room.
+// AddRandomAccessStream is like AddStream for a stream that will be read at random offsets. Each
+// block is compressed separately, which takes slightly more space.
 func (w *Writer) Scattered(ctx context.Context, name string, size int64, content Source, changed Extents) error {
 	return w.write(ctx, Part{Name: name, Size: size}, content, changed, ofScattered)
 }
@@ -140,8 +138,8 @@ func (w *Writer) write(ctx context.Context, p Part, content Source, changed Exte
 	return nil
 }
 
-// Commit makes the snapshot: from when it returns without an error, it is there
-// whatever happens. After an error it is absent, and Abort is still wanted.
+// Commit writes the snapshot's record. If Commit succeeds, the snapshot is durable. If it fails,
+// the snapshot is absent and the caller must still call Abort.
 func (w *Writer) Commit(ctx context.Context, about Description) (Snapshot, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -150,9 +148,9 @@ func (w *Writer) Commit(ctx context.Context, about Description) (Snapshot, error
 		return Snapshot{}, fmt.Errorf("keep the snapshot in %s: %w", w.r.place, err)
 	}
 	w.ended = true
-	// If the catalog misses the snapshot now, the next writer, check or prune adds it.
+	// If this fails, the next writer, check or prune adds the snapshot to the catalog.
 	_ = w.r.catalogWriter(ctx, w.packer.landed(), true)
-	// The snapshot is there: a mark that stays only keeps room for a while.
+	// The snapshot is durable. A leftover lock only delays pruning.
 	_ = w.r.removeNotice(ctx, w.mark.id)
 	return s, nil
 }
@@ -177,7 +175,7 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 	if len(packs) > 0 {
 		files, err := w.r.putIndex(ctx, packs)
 		if err != nil {
-			w.known = len(files) > 0 || !errors.Is(err, ErrFull) // a full place has nothing of it
+			w.known = len(files) > 0 || !errors.Is(err, ErrFull) // a full backend has stored no index file
 			return err
 		}
 		if err := w.r.know(files, packs); err != nil {
@@ -193,11 +191,11 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 		return fmt.Errorf("its description has %d bytes, %d are the most", len(data), mostRecord)
 	}
 	if err := w.r.putClosed(ctx, snapshotsDir+s.ID, data); err != nil {
-		// The file may be there all the same: then what it needs is there, too.
+		// The record may exist despite the error. That is safe, because its blocks exist too.
 		return errors.Join(err, w.r.place.Remove(ctx, snapshotsDir+s.ID))
 	}
-	// A host with another clock may have given the writer up. It removes the mark first, then packs
-	// that no record needed at that time.
+	// A host with a skewed clock may have considered the lock stale. Such a host removes the lock
+	// first, and then the packs that no record referenced at that time.
 	if _, err := w.r.place.Get(ctx, workDir+w.mark.id, 0, 1); errors.Is(err, ErrNotFound) {
 		err = fmt.Errorf("%w by a host whose clock differs by hours; set the clocks, and begin again", ErrOverdue)
 		return errors.Join(err, w.r.place.Remove(ctx, snapshotsDir+s.ID))
@@ -205,8 +203,8 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 	return nil
 }
 
-// Abort ends the writer, and removes what it has put as far as nobody else may rely on
-// it. After Commit it does nothing.
+// Abort ends the writer and removes its packs, unless other writers may rely on them. After Commit,
+// Abort does nothing.
 func (w *Writer) Abort() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -222,17 +220,17 @@ func (w *Writer) Abort() error {
 	}
 	if w.known || err != nil {
 		if failed := w.r.catalogWriter(ctx, w.packer.landed(), false); failed != nil {
-			return errors.Join(err, failed) // the mark stays, and explains the packs
+			return errors.Join(err, failed) // the lock stays, to explain the packs to an audit
 		}
 	}
 	return errors.Join(err, w.r.removeNotice(ctx, w.mark.id))
 }
 
-// piece is a run of blocks that are read and hashed together. A piece with a count of 0 needs
-// no reading: its names are known already.
+// piece is a run of blocks that are read and hashed together. A piece with a count of 0 needs no
+// reading, because its hashes are already known.
 type piece struct {
 	first, count int64
-	level        int // of the names in the tree; 0 for blocks
+	level        int // tree level of hashes; 0 for blocks
 	content      []byte
 	names        []Hash
 	err          error
@@ -241,11 +239,12 @@ type piece struct {
 
 const (
 	pieceSize = 1 << 20
-	// maxQueued limits the pieces that wait behind a slow read. Each holds at most a node's names.
+	// maxQueued limits the pieces that wait behind a slow read. Each holds at most one node's
+	// hashes.
 	maxQueued = 1024
 )
 
-// cut writes the blocks of a stream that are new, and returns the root of its tree.
+// writeBlocks writes the new blocks of a stream and returns the root of its tree.
 func (w *Writer) cut(ctx context.Context, p Part, content Source, changed Extents, kind int) (Hash, error) {
 	c := &cutter{w: w, ctx: ctx, block: int64(w.r.header.Block), size: p.Size, content: content, changed: changed, kind: kind, depth: 2 * cap(w.r.threads)}
 	parent := w.parent
@@ -278,14 +277,14 @@ func (w *Writer) cut(ctx context.Context, p Part, content Source, changed Extent
 	return c.tree.root()
 }
 
-// alive keeps others from giving the writer up.
+// keepAlive refreshes the writer's lock so that other processes do not consider it stale.
 func (w *Writer) alive(ctx context.Context) error {
 	w.marking.Lock()
 	defer w.marking.Unlock()
 	return w.r.touch(ctx, &w.mark)
 }
 
-// keep stores a block if that is needed.
+// storeBlock stores a block unless a trusted pack already contains it.
 func (w *Writer) keep(h Hash, data []byte, kind int) error {
 	w.r.mu.RLock()
 	there := w.r.table.trusted(h)
@@ -296,8 +295,8 @@ func (w *Writer) keep(h Hash, data []byte, kind int) error {
 	return w.packer.add(h, data, kind)
 }
 
-// cutter cuts one stream. Pieces are read and hashed by other goroutines, and taken in
-// their order.
+// chunker splits one stream into blocks. Pieces are read and hashed concurrently, and consumed in
+// order.
 type cutter struct {
 	w       *Writer
 	ctx     context.Context
@@ -305,20 +304,20 @@ type cutter struct {
 	size    int64
 	content Source
 	changed Extents
-	kind    int   // of its blocks
-	old     *tree // of the parent; nil: nothing can be taken over from it
-	from    *tree // of a source that is a stream itself: its blocks have the same names here
+	kind    int   // block kind
+	old     *tree // the parent's tree; nil if nothing can be reused
+	from    *tree // the source's tree, if the source is a Stream
 	tree    *builder
-	next    Extent // of data, at or after what was looked at last
-	ended   bool   // there is no more data
-	depth   int    // most pieces to read at a time
+	next    Extent // the data run at or after the last offset examined
+	ended   bool   // the source has no more data
+	depth   int    // maximum number of concurrent reads
 	reading int
 	queue   []*piece
 	spare   [][]byte
 }
 
-// subtree adds the node with this index at a level of 1 or higher. It descends only if the
-// node's name is not known, so holes and unchanged ranges cost the same whatever their size.
+// subtree adds the node with this index at a level of 1 or higher. It descends only if the node's
+// hash is unknown, so holes and unchanged ranges cost the same whatever their size.
 func (c *cutter) subtree(level int, index int64) error {
 	name, known, err := c.knownNode(level, index)
 	if err != nil {
@@ -340,7 +339,7 @@ func (c *cutter) subtree(level int, index int64) error {
 	return nil
 }
 
-// knownNode returns a node's name if the node is a hole or can be taken from the parent.
+// knownNode returns a node's hash if the node is a hole or can be reused from the parent.
 func (c *cutter) knownNode(level int, index int64) (name Hash, known bool, err error) {
 	width := span(level) * c.block
 	start, end := index*width, min((index+1)*width, c.size)
@@ -355,7 +354,7 @@ func (c *cutter) knownNode(level int, index int64) (name Hash, known bool, err e
 		}
 		c.old = nil
 	}
-	if c.from != nil { // a stored node does not prove that its blocks are stored, so only holes are skipped
+	if c.from != nil { // a stored node does not imply stored blocks, so skip only holes
 		name, err := c.from.name(c.ctx, level, index)
 		return hole, err == nil && name == hole, err
 	}
@@ -363,7 +362,7 @@ func (c *cutter) knownNode(level int, index int64) (name Hash, known bool, err e
 	return hole, known, err
 }
 
-// blocks adds the blocks from first to before end, which belong to one lowest node.
+// addBlocks adds the blocks in [first, end), which belong to one leaf node.
 func (c *cutter) blocks(first, end int64) error {
 	for i := first; i < end; {
 		name, known, err := c.known(i)
@@ -402,14 +401,14 @@ func (c *cutter) blocks(first, end int64) error {
 	return nil
 }
 
-// known returns a block's name if that needs no reading.
+// knownBlock returns a block's hash if it is known without reading the block.
 func (c *cutter) known(i int64) (Hash, bool, error) {
 	start, end := i*c.block, min((i+1)*c.block, c.size)
 	if c.old != nil && i < c.old.levels[0] && c.old.length(i) == int(end-start) && !c.changed.touch(start, end) {
 		name, err := c.old.name(c.ctx, 0, i)
 		switch {
 		case errors.Is(err, ErrDamaged):
-			c.old = nil // the source has all that is needed
+			c.old = nil // fall back to reading the source
 		case err != nil:
 			return hole, false, err
 		case !c.w.careful || c.w.has(name):
@@ -424,8 +423,8 @@ func (c *cutter) known(i int64) (Hash, bool, error) {
 	return hole, empty, err
 }
 
-// empty reports whether the source has a hole from start to before end. start must not decrease
-// from one call to the next.
+// isHole reports whether [start, end) is a hole in the source. start must not decrease between
+// calls.
 func (c *cutter) empty(start, end int64) (bool, error) {
 	for !c.ended && c.next.End <= start {
 		next, err := c.content.Data(start)
@@ -450,7 +449,7 @@ func (w *Writer) has(h Hash) bool {
 	return w.r.table.trusted(h)
 }
 
-// push has a piece read, and takes in the eldest if there are many.
+// push queues a piece and starts reading it, and consumes the oldest pieces if the queue is long.
 func (c *cutter) push(p *piece) error {
 	if p.count > 0 {
 		if last := len(c.spare) - 1; last >= 0 {
@@ -492,7 +491,7 @@ func (c *cutter) read(p *piece) {
 	c.w.read.Add(int64(n))
 }
 
-// settle takes the eldest piece into the tree, and its new blocks into packs.
+// consumeOldest adds the oldest piece's hashes to the tree and its new blocks to the packer.
 func (c *cutter) settle() error {
 	p := c.queue[0]
 	c.queue = c.queue[1:]
@@ -525,7 +524,7 @@ func (c *cutter) settle() error {
 	return nil
 }
 
-// wait returns when no goroutine reads the source any more.
+// wait blocks until no goroutine reads the source any more.
 func (c *cutter) wait() {
 	for _, p := range c.queue {
 		if p.done != nil {

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// Calendar is a schedule by days and hours. Its text is what Parse has read.
+// Calendar is a parsed systemd-style calendar expression. String returns the text that was parsed.
 type Calendar struct {
 	text     string
-	zone     *time.Location // nil: that of the time that is asked about
-	weekdays []int          // Monday is 0; nil: any
+	zone     *time.Location // nil means the zone of the queried time
+	weekdays []int          // Monday is 0; nil matches any day
 	years    set
 	months   set
 	days     set
@@ -22,31 +22,32 @@ type Calendar struct {
 
 func (c Calendar) String() string { return c.text }
 
-// MarshalText is for records.
+// MarshalText returns the calendar expression.
 func (c Calendar) MarshalText() ([]byte, error) { return []byte(c.text), nil }
 
-// UnmarshalText is for records.
+// UnmarshalText parses a calendar expression.
 func (c *Calendar) UnmarshalText(text []byte) (err error) {
 	*c, err = Parse(string(text))
 	return err
 }
 
-// Due says whether a run is due that was last begun at last, or never since the schedule
-// was set at last. However many were missed, one is due. Otherwise next is when one will
-// be; zero: never.
+// Due reports whether a run is due. last is the start of the previous run, or the time at which the
+// schedule was set if there was none. Any number of missed runs makes one run due. next is the
+// first scheduled time after last, or zero if there is none.
 func (c Calendar) Due(last, now time.Time) (due bool, next time.Time) {
-	if last.After(now) { // the clock was wrong then
+	if last.After(now) { // the clock was wrong at the last run
 		last = now
 	}
 	next = c.Next(last)
 	return !next.IsZero() && !next.After(now), next
 }
 
-// lastYear ends the search for a time.
+// lastYear limits the search for the next time.
 const lastYear = 2199
 
-// Next is the first time after t; zero if there is none. An hour that comes twice, as the clocks
-// are set back, counts twice for what is due every hour, and else once.
+// Next returns the first scheduled time after t, or zero if there is none. When the clocks are set
+// back, the repeated hour counts twice for a schedule that matches every hour, and once for any
+// other.
 func (c Calendar) Next(t time.Time) time.Time {
 	zone := c.zone
 	if zone == nil {
@@ -66,7 +67,7 @@ func (c Calendar) Next(t time.Time) time.Time {
 	return next
 }
 
-// next is that of a zone, where each time of a day comes once.
+// next is Next in a given zone, with each time of day counted once.
 func (c Calendar) next(t time.Time, zone *time.Location) time.Time {
 	local := t.In(zone)
 	year, month, day := local.Date()
@@ -99,8 +100,8 @@ func (c Calendar) hasDay(date time.Time) bool {
 	return c.days.has(day)
 }
 
-// nextOf is the first time after t on a date; zero if there is none. A time that a change
-// of the clocks leaves out is due an hour before or later.
+// nextOnDate returns the first scheduled time after t on a date, or zero if there is none. A time
+// that a clock change skips is due an hour earlier or later.
 func (c Calendar) nextOf(date time.Time, zone *time.Location, t time.Time) time.Time {
 	year, month, day := date.Date()
 	at := func(hour, minute, second int) time.Time {
@@ -124,10 +125,10 @@ func (c Calendar) nextOf(date time.Time, zone *time.Location, t time.Time) time.
 	return time.Time{}
 }
 
-// set is what a part of a schedule allows; empty: everything.
+// valueSet holds the values that one field of a schedule matches. An empty set matches everything.
 type set []span
 
-// span is from..to/every; to is from if it is one value.
+// valueRange is from..to/every. For a single value, to equals from.
 type span struct{ from, to, every int }
 
 func (s set) has(value int) bool {
@@ -139,7 +140,8 @@ func (s set) has(value int) bool {
 	})
 }
 
-// Fit refuses a schedule that is due more often than every least.
+// CheckMinInterval fails if two consecutive runs are less than minInterval apart. It examines 100
+// runs.
 func (c Calendar) Fit(least time.Duration) error {
 	t := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	for range 100 {

@@ -6,14 +6,15 @@ import (
 	"strings"
 )
 
-// fromCron gives the words that mean the same as a line of cron's; empty: there are none.
+// fromCron translates a cron expression into a calendar expression, or returns "" if there is no
+// equivalent.
 func fromCron(text string) string {
 	fields := strings.Fields(text)
 	if len(fields) != 5 {
 		return ""
 	}
 	minute, hour, day, month, weekday := fields[0], fields[1], fields[2], fields[3], fields[4]
-	if day != "*" && weekday != "*" { // cron means either, and the calendar both
+	if day != "*" && weekday != "*" { // cron matches either field, a calendar requires both
 		return ""
 	}
 	var words []string
@@ -35,7 +36,7 @@ func fromCron(text string) string {
 	return said
 }
 
-// cronPart is a part of a time or date: 8-18/2 is 08..18/2.
+// cronPart translates one time or date field, for example 8-18/2 to 08..18/2.
 func cronPart(text string) string {
 	var parts []string
 	for part := range strings.SplitSeq(text, ",") {
@@ -55,7 +56,7 @@ func cronPart(text string) string {
 	return strings.Join(parts, ",")
 }
 
-// cronDays are weekdays, of which 0 and 7 are Sunday.
+// cronDays translates a day-of-week field, in which both 0 and 7 are Sunday.
 func cronDays(text string) (string, bool) {
 	var days []string
 	for part := range strings.SplitSeq(text, ",") {

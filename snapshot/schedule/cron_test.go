@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestCron: who knows cron's words hears what the same is here.
+// TestCron checks that a cron expression is rejected with its calendar equivalent in the error.
 func TestCron(t *testing.T) {
 	for text, want := range map[string]string{
 		"0 2 * * *": "02:00", "*/15 * * * *": "*:*/15", "30 8-18/2 * * 1-5": "Mon..Fri 08..18/2:30", "0 3 1 * *": "*-*-01 03:00",

@@ -1,19 +1,15 @@
-// Package schedule says when something is to be done that users want done again and
-// again. It is pure: the time is passed in.
+// Package schedule evaluates calendar schedules and retention policies for recurring snapshots and
+// backups. It is pure: callers pass in the time, and it removes nothing.
 //
-// Invariants:
-//   - runs that were missed are made up for by one;
-//   - a schedule that can never be due is refused when it is set;
-//   - words mean what they mean in systemd.time(7), as far as they are understood.
+// # Calendars
 //
-// # Retention (files retention*.go)
+//   - Any number of missed runs is made up for by a single run.
+//   - Parse rejects a schedule that can never be due.
+//   - The supported subset of the syntax has the same meaning as in systemd.time(7).
 //
-// This part decides which snapshots are kept when there are new ones. It is
-// pure: it removes nothing.
+// # Retention
 //
-// Invariants:
-//   - the newest good snapshot is kept, whatever the policy says, and so are those that
-//     are held;
-//   - a policy that asks for nothing keeps everything;
-//   - the counts mean what they mean to restic: a day without a snapshot is not counted.
+//   - The newest good snapshot and all held snapshots are retained, regardless of the policy.
+//   - An empty policy retains everything.
+//   - The counts have the same meaning as in restic: a day without a snapshot does not count.
 package schedule

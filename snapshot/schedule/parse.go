@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// words are schedules that have a name.
+// shorthands maps the named schedules to their expressions.
 var words = map[string]string{
 	"minutely":     "*-*-* *:*:00",
 	"hourly":       "*-*-* *:00:00",
@@ -24,8 +24,9 @@ var words = map[string]string{
 
 const help = `use hourly, daily, weekly, monthly, or systemd's words: "02:30", "Mon..Fri 22:00", "Sat *-*-1..7 18:00"`
 
-// Parse reads hourly, daily, weekly and the like, or weekdays, a date, a time and a zone,
-// as systemd.time(7) has them; not seconds since 1970, nor parts of a second.
+// Parse parses a shorthand such as hourly, daily or weekly, or a systemd.time(7) calendar
+// expression of weekdays, date, time and zone. Unix timestamps and fractional seconds are not
+// supported.
 func Parse(text string) (Calendar, error) {
 	c, err := parse(text)
 	if same := fromCron(text); err != nil && same != "" {
@@ -97,7 +98,7 @@ func parseWeekdays(text string) (days []int, err error) {
 		if from < 0 || to < 0 {
 			return nil, fmt.Errorf("%q is no weekday", part)
 		}
-		for day := from; ; day = (day + 1) % 7 { // Sat..Mon goes over Sunday
+		for day := from; ; day = (day + 1) % 7 { // Sat..Mon wraps around
 			days = append(days, day)
 			if day == to {
 				break
@@ -129,7 +130,7 @@ func (c *Calendar) parseDate(text string) (err error) {
 	}
 	c.days, err = parseSet(day, 1, 31)
 	if strings.Contains(day, "/") && fromEnd && !strings.Contains(day, "..") {
-		for i, r := range c.days { // ~7/3 is the seventh last day, and every third after it
+		for i, r := range c.days { // ~7/3 is the seventh-last day and every third day after it
 			if r.every > 1 || r.to == 31 {
 				c.days[i] = span{(r.from-1)%r.every + 1, r.from, r.every}
 			}
@@ -156,7 +157,8 @@ func (c *Calendar) parseTime(text string) (err error) {
 	return err
 }
 
-// parseSet reads values from least to most: *, 5, 1,15, 1..7, 0/15, 8..18/2.
+// parseSet parses a field whose values range from lowest to highest, such as *, 5, 1,15, 1..7, 0/15
+// or 8..18/2.
 func parseSet(text string, least, most int) (s set, err error) {
 	if text == "*" {
 		return nil, nil

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Policy says how many snapshots are kept: the last ones, and the last one of each of
-// the last hours, days, ISO weeks, months and years that have any. A snapshot can count for
-// several. All is no bound.
+// Policy is a retention policy. It retains the Last newest snapshots, and the newest snapshot in
+// each of the most recent hours, days, ISO weeks, months and years that have any. One snapshot can
+// satisfy several rules. A count of KeepAll means no limit.
 type Policy struct {
 	Last    int `json:"last,omitempty"`
 	Hourly  int `json:"hourly,omitempty"`
@@ -18,27 +18,27 @@ type Policy struct {
 	Yearly  int `json:"yearly,omitempty"`
 }
 
-// All keeps every one.
+// KeepAll is a Policy count without a limit.
 const All = -1
 
-// Snapshot is what has to be known of one.
+// Snapshot holds what a Policy needs to know about a snapshot.
 type Snapshot struct {
 	ID   string
-	Time time.Time // in the zone whose days count
-	Good bool      // it can be restored, as far as anyone knows
-	Held bool      // it is not for the policy to remove
+	Time time.Time // its zone determines the period boundaries
+	Good bool      // restorable, as far as is known
+	Held bool      // exempt from removal by the policy
 }
 
-// Decision is about one snapshot.
+// Decision is a Policy's verdict on one snapshot.
 type Decision struct {
 	Snapshot
-	Reasons []string // to keep it: last, hourly, ..., held, good; none: it can go
+	Reasons []string // why it is retained: last, hourly, ..., held, good
 }
 
-// Keep says whether the snapshot stays.
+// Keep reports whether the snapshot is retained.
 func (d Decision) Keep() bool { return len(d.Reasons) > 0 }
 
-// Decide decides about the snapshots of one guest, and returns the newest first.
+// Decide applies the policy to the snapshots of one guest and returns the decisions, newest first.
 func (p Policy) Decide(snapshots []Snapshot) []Decision {
 	snapshots = slices.Clone(snapshots)
 	slices.SortStableFunc(snapshots, func(a, b Snapshot) int {
@@ -69,12 +69,12 @@ func (p Policy) Decide(snapshots []Snapshot) []Decision {
 	return decisions
 }
 
-// rule keeps the newest snapshot of each period, while it has some left.
+// rule retains the newest snapshot of each period until its count is used up.
 type rule struct {
 	name   string
 	left   int
 	period func(number int, t time.Time) [2]int
-	last   [2]int // the period that was counted last
+	last   [2]int // the most recently counted period
 }
 
 func (p Policy) rules() []rule {
@@ -89,8 +89,9 @@ func (p Policy) rules() []rule {
 	}
 }
 
-// counts says whether the rule keeps the next snapshot. While there are few, it keeps the
-// eldest of all, too, so that history begins as early as it can.
+// retains reports whether the rule retains the next snapshot, and counts it if so. While its count
+// is not used up, the rule also retains the oldest snapshot, so that history reaches back as far as
+// possible.
 func (r *rule) counts(number int, t time.Time, eldest bool) bool {
 	period := r.period(number, t)
 	if r.left == 0 || period == r.last && !eldest {

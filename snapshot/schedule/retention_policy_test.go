@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// hours are snapshots that are so many hours old, the newest first.
+// snapshotsAged returns snapshots with the given ages in hours.
 func hours(ages ...int) (snapshots []Snapshot) {
 	now := time.Date(2026, 12, 24, 12, 30, 0, 0, time.UTC) // a Thursday
 	for _, age := range ages {
@@ -66,7 +66,7 @@ func TestGoodAndHeldStay(t *testing.T) {
 	}
 }
 
-// TestRotation makes and drops snapshots for three years, and looks at what is left.
+// TestRotation applies a policy to three years of hourly snapshots and checks what remains.
 func TestRotation(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	policy := Policy{Hourly: 24, Daily: 7, Weekly: 4, Monthly: 12, Yearly: 3}

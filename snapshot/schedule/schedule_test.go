@@ -41,8 +41,8 @@ func TestNext(t *testing.T) {
 		{"*-02~01", "2026-12-24 12:00:00", time.UTC, "2027-02-28 00:00:00"},
 		{"*-*~7/3", "2026-12-25 12:00:00", time.UTC, "2026-12-28 00:00:00"},
 		{"02:30 UTC", "2026-12-24 12:00:00", berlin, "2026-12-25 03:30:00"},
-		{"02:30", "2026-03-28 12:00:00", berlin, "2026-03-29 03:30:00"}, // there is no 02:30 that day
-		{"02:30", "2026-10-25 02:30:00", berlin, "2026-10-26 02:30:00"}, // and twice that day
+		{"02:30", "2026-03-28 12:00:00", berlin, "2026-03-29 03:30:00"}, // 02:30 is skipped that day
+		{"02:30", "2026-10-25 02:30:00", berlin, "2026-10-26 02:30:00"}, // 02:30 occurs twice that day
 	} {
 		c, err := Parse(test.text)
 		if err != nil {
@@ -65,8 +65,8 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestClocksAreSet counts a year's runs, and the time between two: no change of the clocks has one
-// of a day come twice or never, nor leaves out an hour.
+// TestDaylightSavingTime counts a year's runs and the gaps between them. No clock change may repeat
+// or skip a daily run, or skip an hourly run.
 func TestClocksAreSet(t *testing.T) {
 	for _, name := range []string{"Europe/Berlin", "America/New_York", "Australia/Lord_Howe"} {
 		zone, err := time.LoadLocation(name)
@@ -110,7 +110,7 @@ func TestDue(t *testing.T) {
 	}{
 		{"2026-12-24 00:00:01", "2026-12-24 23:59:59", false, "2026-12-25 00:00:00"},
 		{"2026-12-24 00:00:01", "2026-12-25 00:00:00", true, "2026-12-25 00:00:00"},
-		{"2026-12-01 00:00:01", "2026-12-24 12:00:00", true, "2026-12-02 00:00:00"}, // missed, once
+		{"2026-12-01 00:00:01", "2026-12-24 12:00:00", true, "2026-12-02 00:00:00"}, // missed runs are due once
 		{"2026-12-24 12:00:00", "2026-12-24 12:00:01", false, "2026-12-25 00:00:00"},
 		{"2036-12-24 12:00:00", "2026-12-24 12:00:00", false, "2026-12-25 00:00:00"}, // the clock was wrong
 	} {
@@ -143,7 +143,7 @@ func TestText(t *testing.T) {
 	}
 }
 
-// TestLikeSystemd compares random schedules with what systemd makes of them.
+// TestLikeSystemd compares random schedules with the results of systemd-analyze.
 func TestLikeSystemd(t *testing.T) {
 	if _, err := exec.LookPath("systemd-analyze"); err != nil {
 		t.Fatal(err)
@@ -179,7 +179,7 @@ func TestLikeSystemd(t *testing.T) {
 		text += " " + number(0, 23) + ":" + number(0, 59)
 		out, err := exec.Command("env", "TZ=UTC", "systemd-analyze", "calendar", "--base-time=2026-12-24 12:00:00", "--iterations=5", text).CombinedOutput()
 		if strings.Contains(string(out), "Failed to parse calendar") {
-			continue // like 23/2, of which there is one
+			continue // systemd rejects a step that matches only once, such as 23/2
 		}
 		if err != nil {
 			t.Fatalf("systemd-analyze: %v\n%s", err, out)

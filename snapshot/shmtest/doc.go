@@ -1,4 +1,4 @@
-// Package shmtest gives tests, or all tests of a package, directories on tmpfs,
-// where an fsync costs nothing, and leaves nothing there: what a run that was
-// killed left is removed by the next one. It is for tests only.
+// Package shmtest provides temporary directories on tmpfs, where fsync is free, for one test or for
+// all tests of a package. Directories that a killed run leaves behind are removed by the next run.
+// The package is for tests only.
 package shmtest

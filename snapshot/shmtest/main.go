@@ -10,7 +10,7 @@ import (
 
 const pattern = "/dev/shm/vmctl-test-%d-"
 
-// TempDir is a directory on tmpfs for one test.
+// TempDir returns a directory on tmpfs that is removed when the test ends.
 func TempDir(t testing.TB) string {
 	t.Helper()
 	once.Do(sweep)
@@ -24,11 +24,11 @@ func TempDir(t testing.TB) string {
 
 var once sync.Once
 
-// Main runs the tests and gives the exit code for the process.
+// Main runs the tests with TMPDIR on tmpfs and returns the exit code for the process.
 func Main(m *testing.M) int {
 	once.Do(sweep)
 	dir, err := os.MkdirTemp("/dev/shm", filepath.Base(fmt.Sprintf(pattern, os.Getpid())))
-	if err != nil { // no tmpfs here: slower, and all the same
+	if err != nil { // without tmpfs the tests are only slower
 		return m.Run()
 	}
 	defer os.RemoveAll(dir)
@@ -39,7 +39,7 @@ func Main(m *testing.M) int {
 	return m.Run()
 }
 
-// sweep removes the directories of processes that are gone.
+// removeStaleDirs removes the directories of processes that have exited.
 func sweep() {
 	left, _ := filepath.Glob("/dev/shm/vmctl-test-*-*")
 	for _, dir := range left {

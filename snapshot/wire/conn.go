@@ -16,40 +16,38 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// Kind says what the body of a frame is. Kinds 0 to 15 belong to this package;
-// each protocol numbers its own from 16 on, for connections of one purpose.
+// Kind identifies the type of a frame's body. Kinds 0 to 15 are reserved for this package. Each
+// protocol numbers its own kinds from 16, because a connection carries only one protocol.
 type Kind uint8
 
-// defaultMaxFrame is the largest frame, in bytes, that a connection accepts
-// unless told otherwise: a one-MiB disk write or page chunk and its header.
+// defaultMaxFrame is the default frame size limit in bytes. It fits a 1 MiB disk write or page
+// chunk with its header.
 const defaultMaxFrame = 4 << 20
 
 const headerSize = 4
 
-// Errors of the framing. They end the connection.
+// Framing errors. On the receiving side they end the connection.
 var (
 	errFrameTooLarge = errors.New("frame is larger than the limit")
 	ErrMalformed     = errors.New("malformed frame")
 )
 
-// Options bound a connection. The zero value has the default frame size and
-// no timeouts.
+// Options configures a connection. The zero value has the default frame size limit and no timeouts.
 type Options struct {
 	MaxFrame     int           // bytes; 0 means defaultMaxFrame
-	Buffer       int           // bytes read ahead; 0 means 64 KiB, which suits bulk data
+	Buffer       int           // read buffer size; 0 means 64 KiB, which suits bulk data
 	WriteTimeout time.Duration // a Send that takes longer fails; 0 means none
 	ReadTimeout  time.Duration // a Receive that waits longer fails; 0 means none
 }
 
-// Conn carries frames over a byte stream. Send may be called from many
-// goroutines, Receive from one. After an error the connection is of no more use
-// and should be closed.
+// Conn carries frames over a byte stream. Send may be called from many goroutines, Receive from
+// only one. After an error the connection is unusable and should be closed.
 type Conn struct {
 	raw     net.Conn
 	opts    Options
-	version int // what the handshake agreed on; 0 before it
+	version int // negotiated by the handshake; 0 before it
 
-	gather *Gathering // below TLS; nil: none
+	gather *Gathering // the connection below TLS, or nil
 
 	writing sync.Mutex
 	out     bytes.Buffer
@@ -60,7 +58,7 @@ type Conn struct {
 	maxIn int // see LimitReceive
 }
 
-// NewConn takes over raw and frames it.
+// NewConn returns a Conn that takes ownership of raw.
 func NewConn(raw net.Conn, opts Options) *Conn {
 	if opts.MaxFrame <= 0 {
 		opts.MaxFrame = defaultMaxFrame
@@ -69,7 +67,7 @@ func NewConn(raw net.Conn, opts Options) *Conn {
 		opts.Buffer = 64 << 10
 	}
 	c := &Conn{raw: raw, opts: opts, in: bufio.NewReaderSize(raw, opts.Buffer)}
-	// Not before the handshake: its own messages must not be held back.
+	// Coalesce only after the TLS handshake, whose messages must not be delayed.
 	if secure, ok := raw.(*tls.Conn); ok && secure.ConnectionState().HandshakeComplete {
 		c.gather, _ = secure.NetConn().(*Gathering)
 	}
@@ -78,11 +76,11 @@ func NewConn(raw net.Conn, opts Options) *Conn {
 	return c
 }
 
-// Version is the wire version that the handshake agreed on, 0 before it.
+// Version returns the negotiated wire version, or 0 before the handshake.
 func (c *Conn) Version() int { return c.version }
 
-// Send writes one frame and returns when the operating system has it. A frame
-// over the limit is refused and the connection stays good.
+// Send writes one frame and returns once the kernel has accepted it. A frame over the limit is
+// rejected, and the connection remains usable.
 func (c *Conn) Send(kind Kind, body any) error {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -117,9 +115,8 @@ func (c *Conn) Send(kind Kind, body any) error {
 	return nil
 }
 
-// Receive waits for one frame. The body is the raw msgpack value, valid until
-// the next Receive; use Decode on it. io.EOF means the other end closed between
-// two frames.
+// Receive waits for one frame. The body is the raw msgpack value for Decode, and is valid until the
+// next Receive. io.EOF means that the peer closed the connection between two frames.
 func (c *Conn) Receive() (Kind, []byte, error) {
 	if c.opts.ReadTimeout > 0 {
 		if err := c.raw.SetReadDeadline(time.Now().Add(c.opts.ReadTimeout)); err != nil {
@@ -133,12 +130,12 @@ func (c *Conn) Receive() (Kind, []byte, error) {
 	return splitFrame(payload)
 }
 
-// LimitReceive lowers the size of the frames that Receive accepts, for a sender that is not
-// authenticated; 0 restores MaxFrame. It is for the goroutine that receives.
+// LimitReceive lowers the frame size limit of Receive, for an unauthenticated sender; 0 restores
+// MaxFrame. Only the receiving goroutine may call it.
 func (c *Conn) LimitReceive(size int) { c.maxIn = min(size, c.opts.MaxFrame) }
 
-// Buffered is how many bytes have been read ahead; 0: the next Receive has to wait
-// for the network. It is for the goroutine that receives.
+// Buffered returns the number of bytes that have been read ahead. If it is 0, the next Receive has
+// to wait for the network. Only the receiving goroutine may call it.
 func (c *Conn) Buffered() int {
 	n := c.in.Buffered()
 	if c.gather != nil {
@@ -147,8 +144,8 @@ func (c *Conn) Buffered() int {
 	return n
 }
 
-// readFrame reads one length-prefixed payload into *buf, which it grows as
-// bytes arrive: a length alone never makes it allocate.
+// readFrame reads one length-prefixed payload into *buf. The buffer grows in steps as bytes arrive,
+// so a length alone cannot cause a large allocation.
 func readFrame(in io.Reader, limit int, buf *[]byte) ([]byte, error) {
 	var header [headerSize]byte
 	if _, err := io.ReadFull(in, header[:]); err != nil {
@@ -180,9 +177,9 @@ func readFrame(in io.Reader, limit int, buf *[]byte) ([]byte, error) {
 	return (*buf)[:size], nil
 }
 
-// splitFrame takes the kind off a payload and checks that a body follows.
+// splitFrame splits a payload into its kind and body, and fails if the body is missing.
 func splitFrame(payload []byte) (Kind, []byte, error) {
-	if len(payload) > 1 && payload[0] < 0x80 { // a small number is its own encoding
+	if len(payload) > 1 && payload[0] < 0x80 { // a msgpack positive fixint
 		return Kind(payload[0]), payload[1:], nil
 	}
 	reader := bytes.NewReader(payload)
@@ -198,11 +195,11 @@ func splitFrame(payload []byte) (Kind, []byte, error) {
 	return Kind(kind), body, nil
 }
 
-// Decode reads a frame's body into v. Fields that v does not know are passed
-// over, so that a newer node may add some; bytes after the value are an error.
+// Decode decodes a frame's body into v. Unknown fields are ignored, so that a newer node may add
+// fields. Trailing bytes are an error.
 func Decode(body []byte, v any) (err error) {
-	// The msgpack decoder panics on some input (nil for a time, for one), and
-	// the bytes are another host's.
+	// The input comes from another host, and the msgpack decoder panics on some input, such as nil
+	// for a time.
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("decode %T: %w (%v)", v, ErrMalformed, p)
@@ -215,7 +212,7 @@ func Decode(body []byte, v any) (err error) {
 	decoder := msgpack.GetDecoder()
 	decoder.Reset(reader)
 	err = decoder.Decode(v)
-	msgpack.PutDecoder(decoder) // not one that panicked
+	msgpack.PutDecoder(decoder) // not deferred: a decoder that panicked must not be reused
 	if err != nil {
 		return fmt.Errorf("decode %T: %w (%w)", v, ErrMalformed, err)
 	}
@@ -225,7 +222,7 @@ func Decode(body []byte, v any) (err error) {
 	return nil
 }
 
-// Encode gives v the form that a frame's body has.
+// Encode encodes v as a frame body.
 func Encode(v any) ([]byte, error) { return appendValue(nil, v) }
 
 func appendValue(dst []byte, v any) ([]byte, error) {
@@ -240,9 +237,9 @@ func appendValue(dst []byte, v any) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// Close ends the connection and unblocks Send and Receive at once. TLS's own
-// farewell is left out: it would wait for a peer that does not read, and every
-// protocol here knows from its frames whether it was complete.
+// Close closes the connection and immediately unblocks Send and Receive. It skips TLS's
+// close_notify alert, which would block on a peer that does not read. Every protocol detects
+// truncation from its own frames.
 func (c *Conn) Close() error {
 	if secure, ok := c.raw.(*tls.Conn); ok {
 		return secure.NetConn().Close()
@@ -250,19 +247,18 @@ func (c *Conn) Close() error {
 	return c.raw.Close()
 }
 
-// Remote is the other end's address.
+// RemoteAddr returns the peer's address.
 func (c *Conn) Remote() net.Addr { return c.raw.RemoteAddr() }
 
-// Raw gives the byte stream back, with what has been read ahead, for a purpose
-// that goes on without frames (HTTP between agents). Conn must not be used
-// afterwards.
+// Raw returns the underlying byte stream, including any bytes read ahead, for a protocol that
+// continues without frames (HTTP between agents). The Conn must not be used afterwards.
 func (c *Conn) Raw() net.Conn {
 	_ = c.raw.SetDeadline(time.Time{})
 	return &unframed{Conn: c.raw, in: c.in}
 }
 
-// Release gives the byte stream up to whoever reads and writes its frames from
-// now on. It fails when bytes have been read ahead.
+// Release returns the underlying connection to a caller that does its own framing from now on. It
+// fails if bytes have been read ahead.
 func (c *Conn) Release() (net.Conn, error) {
 	if n := c.in.Buffered(); n > 0 {
 		return nil, fmt.Errorf("%d bytes came before they were asked for: %w", n, ErrMalformed)
@@ -277,13 +273,12 @@ type unframed struct {
 
 func (u *unframed) Read(p []byte) (int, error) { return u.in.Read(p) }
 
-// Timeouts are the bounds of Receive and Send.
+// Timeouts returns the timeouts of Receive and Send.
 func (c *Conn) Timeouts() (read, write time.Duration) {
 	return c.opts.ReadTimeout, c.opts.WriteTimeout
 }
 
-// SetTimeouts changes the bounds. It must not be called while a Send or
-// Receive is under way.
+// SetTimeouts changes the timeouts. It must not be called during a Send or Receive.
 func (c *Conn) SetTimeouts(read, write time.Duration) {
 	c.opts.ReadTimeout, c.opts.WriteTimeout = read, write
 	_ = c.raw.SetDeadline(time.Time{})

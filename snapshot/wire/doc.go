@@ -1,29 +1,25 @@
-// Package wire frames messages between vmctl nodes and shakes hands on a new
-// connection.
+// Package wire implements message framing and the connection handshake between vmctl nodes.
 //
-// A frame is a 32-bit big-endian length followed by two msgpack values: the
-// kind (a small unsigned integer) and the body. Every package owns its kinds
-// and bodies; wire knows none of them but the three of its own handshake.
+// A frame is a 32-bit big-endian length followed by two msgpack values: the kind (a small unsigned
+// integer) and the body. Each protocol's package defines its own kinds and bodies; wire defines
+// only the three kinds of the handshake.
 //
-// Invariants:
-//   - a frame longer than the limit is refused before a byte of it is stored;
-//   - a length inside a frame makes no more room than the bytes that follow it;
-//   - a malformed frame ends the connection, it is never skipped: after one
-//     the position in the stream is not known;
-//   - both ends speak a version that both know, or the connection ends with a
-//     message that names the two ranges. That of the last release is understood.
+// # Invariants
 //
-// # Prompt (files prompt*.go)
+//   - A frame that exceeds the limit is rejected before any of it is buffered.
+//   - A length inside a frame cannot cause an allocation for more elements than there are bytes
+//     after it.
+//   - A malformed frame ends the connection. It is never skipped, because the position in the
+//     stream is then unknown.
+//   - Both ends use a version that both support, or the connection ends with an error that names
+//     the two version ranges. The previous release's version is always supported.
 //
-// This part reads and writes sockets that do not block, with system calls
-// that the Go scheduler is not told of.
+// # Raw system calls
 //
-// Before a system call that may block Go makes ready for that: among other things it
-// wakes its watching thread, if the process was idle until now, which takes longer
-// than reading a message does, and that thread looks around every 20 us from then
-// on. For a process that is idle between two messages that is most of what a message
-// costs. A socket's descriptor never blocks (net's is in non-blocking mode), so there
-// is nothing to make ready for.
-//
-// It knows sockets. It must not be used for files: those block.
+// RawSyscallConn reads and writes sockets without notifying the Go scheduler. Before an ordinary
+// system call, the runtime prepares for blocking. In a process that was idle, this wakes the sysmon
+// thread, which takes longer than reading a message, and sysmon then polls every 20 us. For a
+// process that is idle between messages, that is most of the cost of a message. Sockets from
+// package net are non-blocking, so the preparation is unnecessary. Never use raw system calls for
+// files, which do block.
 package wire

@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// AppendFrame appends a frame to dst, for an end that does its own writing.
+// AppendFrame appends a frame to dst, for callers that write to the connection themselves.
 func AppendFrame(dst []byte, limit int, kind Kind, body any) ([]byte, error) {
 	start := len(dst)
 	framed, err := appendValue(append(dst, make([]byte, headerSize)...), uint8(kind))
@@ -23,8 +23,8 @@ func AppendFrame(dst []byte, limit int, kind Kind, body any) ([]byte, error) {
 	return framed, nil
 }
 
-// CutFrame reads the frame that data begins with: its kind, its body (a part of
-// data) and its whole size, which is 0 as long as data has only a part of it.
+// CutFrame parses the frame at the start of data and returns its total size, its kind and its body,
+// which aliases data. size is 0 if data does not yet hold the whole frame.
 func CutFrame(data []byte, limit int) (size int, kind Kind, body []byte, err error) {
 	if len(data) < headerSize {
 		return 0, 0, nil, nil

@@ -6,36 +6,36 @@ import (
 	"sync"
 )
 
-// Gathering is a connection below TLS, which writes and reads record by record,
-// 16 KiB at most: of a long frame it makes few system calls instead of many.
-// What is written goes out at once, unless it is between the two ends of a Send.
+// CoalescingConn is a buffering layer below TLS. TLS reads and writes one record of at most 16 KiB
+// at a time; CoalescingConn merges the records of a large frame into few system calls. Writes are
+// buffered only during a Send, and pass straight through otherwise.
 type Gathering struct {
 	net.Conn
 	in   *bufio.Reader
-	head [recordHeader]byte // of the record being read
-	got  int                // bytes of head that were read
-	left int                // bytes of its body that were not
+	head [recordHeader]byte // header of the record being read
+	got  int                // bytes of head read so far
+	left int                // unread bytes of the record's body
 
 	mu   sync.Mutex
 	held bool
 	out  []byte
 }
 
-// gatherSize is how much is written or read at once.
+// coalesceSize is the size of the read buffer, and the size at which buffered writes are flushed.
 const gatherSize = 64 << 10
 
-// Gather takes over raw.
+// NewCoalescingConn returns a CoalescingConn that takes ownership of raw.
 func Gather(raw net.Conn) *Gathering {
 	raw = New(raw)
 	return &Gathering{Conn: raw, in: bufio.NewReaderSize(raw, gatherSize)}
 }
 
-// recordHeader is the length of a TLS record's header, whose last two bytes are
-// the length of its body.
+// tlsRecordHeaderSize is the length of a TLS record header, whose last two bytes hold the length of
+// the body.
 const recordHeader = 5
 
-// Read ends at the end of a record at the latest. So whatever was read ahead is
-// here, and Buffered says so: TLS keeps what it has got beyond a record to itself.
+// Read never reads past the end of a TLS record. TLS does not expose bytes that it has received
+// beyond a record, so all read-ahead must stay here, where Conn.Buffered can count it.
 func (g *Gathering) Read(p []byte) (int, error) {
 	if g.left > 0 {
 		n, err := g.in.Read(p[:min(len(p), g.left)])
@@ -69,7 +69,7 @@ func (g *Gathering) flush() error {
 	return err
 }
 
-// hold holds writes back until release.
+// cork buffers writes until uncork is called.
 func (g *Gathering) hold() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// counted counts writes, and fails them when told.
+// countingConn counts writes, and fails them while broken is set.
 type counted struct {
 	net.Conn
 	other  net.Conn // the far end
@@ -35,7 +35,7 @@ func (c *counted) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// arrived is how much lies at the far end and was not read there.
+// unreadAtPeer returns the number of bytes in the far end's receive queue.
 func (c *counted) arrived(t *testing.T) (bytes int) {
 	t.Helper()
 	raw, err := c.other.(*net.TCPConn).SyscallConn()
@@ -50,7 +50,7 @@ func (c *counted) arrived(t *testing.T) (bytes int) {
 	return bytes
 }
 
-// secure is both ends of a TLS connection over gathering ones.
+// tlsPair returns both ends of a TLS connection over CoalescingConns.
 func secure(t *testing.T) (near, far *Conn, below *counted) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -89,8 +89,8 @@ func secure(t *testing.T) (near, far *Conn, below *counted) {
 	return near, far, below
 }
 
-// A long frame over TLS is few writes, a short one goes out at once, and both
-// arrive.
+// TestCoalescing checks that a large frame over TLS takes few writes, that a small frame is sent
+// immediately, and that both arrive.
 func TestGather(t *testing.T) {
 	near, far, below := secure(t)
 	long := bytes.Repeat([]byte("what is to be sent"), 60_000)
@@ -119,8 +119,8 @@ func TestGather(t *testing.T) {
 	}
 }
 
-// What has arrived and was not asked for yet is known, though TLS is between: of two
-// frames the second one is there when the first one was received.
+// TestBufferedBelowTLS checks that Buffered reports frames that have arrived but not been received,
+// even with TLS in between.
 func TestBufferedBelowTLS(t *testing.T) {
 	near, far, below := secure(t)
 	sent := make(chan error, 1)
@@ -136,7 +136,7 @@ func TestBufferedBelowTLS(t *testing.T) {
 	if err := <-sent; err != nil {
 		t.Fatal(err)
 	}
-	for below.arrived(t) < 3*3000 { // the kernel may still be at it
+	for below.arrived(t) < 3*3000 { // the kernel may still be delivering
 		time.Sleep(time.Millisecond)
 	}
 	for left := 2; left >= 0; left-- {

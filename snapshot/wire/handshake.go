@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// Version is the wire version of this build, MinVersion the oldest it still
-// speaks: that of the last release, so that one node can be upgraded at a time.
+// Version is the wire version of this build. MinVersion is the oldest version that it supports:
+// that of the previous release, so that nodes can be upgraded one at a time.
 const (
 	Version    = 2
 	MinVersion = 2
@@ -14,21 +14,21 @@ const (
 
 const magic = "vmctl"
 
-// The kinds of the handshake.
+// Frame kinds of the handshake.
 const (
 	kindHello   Kind = 1
 	kindWelcome Kind = 2
 	kindRefused Kind = 3
 )
 
-// Errors of the handshake.
+// Handshake errors.
 var (
 	errVersion = errors.New("no wire version in common")
 	ErrRefused = errors.New("the other end refused the connection")
 )
 
-// Hello opens every connection: who speaks, for which cluster, and what the
-// connection is for.
+// Hello is the first frame on every connection. It identifies the sender, its cluster and the
+// purpose of the connection.
 type Hello struct {
 	Magic      string `msgpack:"magic"`
 	Version    int    `msgpack:"version"`
@@ -39,14 +39,14 @@ type Hello struct {
 	Guest      string `msgpack:"guest,omitempty"`
 }
 
-// Welcome answers a Hello that was taken.
+// Welcome is the response to an accepted Hello.
 type Welcome struct {
 	Version int    `msgpack:"version"`
 	Node    string `msgpack:"node"`
 }
 
-// Refused answers a Hello that was not. Code is one of the API's error codes,
-// so that a refusal by the far end reads like one of the near end.
+// Refused is the response to a rejected Hello. Code is an API error code, so that a remote refusal
+// is reported like a local one.
 type Refused struct {
 	Code    string `msgpack:"code"`
 	Message string `msgpack:"message"`
@@ -57,8 +57,8 @@ func (r *Refused) Error() string { return r.Message }
 // Unwrap makes errors.Is(err, ErrRefused) true.
 func (r *Refused) Unwrap() error { return ErrRefused }
 
-// Greet opens a connection from the dialling side and returns the version both
-// speak. A refusal comes back as *Refused.
+// Greet performs the client side of the handshake and returns the Welcome with the negotiated
+// version. A refusal is returned as a *Refused.
 func Greet(c *Conn, hello Hello) (Welcome, error) {
 	hello.Magic, hello.Version, hello.MinVersion = magic, Version, MinVersion
 	if err := c.Send(kindHello, hello); err != nil {
@@ -89,9 +89,9 @@ func Greet(c *Conn, hello Hello) (Welcome, error) {
 	return Welcome{}, fmt.Errorf("handshake: unexpected frame of kind %d: %w", kind, ErrMalformed)
 }
 
-// Accept answers the Hello of a connection that came in. check decides on
-// everything but magic and version; its error goes to the other end as a
-// refusal and is returned.
+// Accept performs the server side of the handshake. Accept validates the magic and the version, and
+// check validates everything else. An error from check is sent to the peer as a refusal and is also
+// returned.
 func Accept(c *Conn, self string, check func(Hello) error) (Hello, error) {
 	kind, body, err := c.Receive()
 	if err != nil {

@@ -9,14 +9,16 @@ import (
 	"unsafe"
 )
 
-// PromptConn is a connection that is read and written so. Deadlines, Close and
-// everything else are those of the connection below.
+// RawSyscallConn is a net.Conn whose Read and Write bypass the Go scheduler's system call
+// bookkeeping, to reduce latency; see the package comment. Deadlines, Close and all other methods
+// are those of the wrapped connection.
 type PromptConn struct {
 	net.Conn
 	raw syscall.RawConn
 }
 
-// New takes over a connection; one that has no descriptor stays as it is.
+// WithRawSyscalls wraps conn in a RawSyscallConn. A connection without a file descriptor is
+// returned unchanged.
 func New(conn net.Conn) net.Conn {
 	below, ok := conn.(syscall.Conn)
 	if !ok {
@@ -29,7 +31,8 @@ func New(conn net.Conn) net.Conn {
 	return &PromptConn{Conn: conn, raw: raw}
 }
 
-// most is how many bytes one system call moves: no goroutine can be stopped in it.
+// maxSyscallBytes limits the size of one system call, because a goroutine cannot be preempted
+// during a raw one.
 const most = 256 << 10
 
 // Read implements net.Conn.
@@ -59,7 +62,7 @@ func (c *PromptConn) Write(p []byte) (written int, err error) {
 	return written, nil
 }
 
-// call makes a system call with p, which is not empty, when the socket is ready for it.
+// rawIO makes a read or write system call once the socket is ready. p must not be empty.
 func call(op string, when func(func(fd uintptr) bool) error, number uintptr, p []byte) (n int, err error) {
 	var failed syscall.Errno
 	err = when(func(fd uintptr) bool {
@@ -73,7 +76,7 @@ func call(op string, when func(func(fd uintptr) bool) error, number uintptr, p [
 		}
 	})
 	var told *net.OpError
-	if errors.As(err, &told) { // closed, or a deadline; net calls it a raw one
+	if errors.As(err, &told) { // closed or timed out; net names the op raw-read or raw-write
 		told.Op = op
 	}
 	if err != nil {

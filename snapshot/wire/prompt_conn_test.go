@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// pairs are two connected sockets of each kind.
+// socketPairs returns a connected pair of TCP sockets and of Unix sockets.
 func pairs(t *testing.T) map[string][2]net.Conn {
 	t.Helper()
 	all := map[string][2]net.Conn{}
@@ -36,7 +36,7 @@ func pairs(t *testing.T) map[string][2]net.Conn {
 	return all
 }
 
-// Far more than the sockets hold, both ways at once.
+// TestBytesArriveInOrder sends far more than the socket buffers hold, in both directions at once.
 func TestBytesArriveInOrder(t *testing.T) {
 	for network, pair := range pairs(t) {
 		t.Run(network, func(t *testing.T) {
@@ -86,7 +86,7 @@ func TestDeadlinesAndCloseEndWaiting(t *testing.T) {
 				t.Errorf("read: %v", err)
 			}
 			n := 0
-			for bound := 50 * time.Millisecond; n == 0 && bound < time.Minute; bound *= 2 { // it may be over before the first byte
+			for bound := 50 * time.Millisecond; n == 0 && bound < time.Minute; bound *= 2 { // the deadline may pass before the first byte
 				if err := conn.SetDeadline(time.Now().Add(bound)); err != nil {
 					t.Fatal(err)
 				}
@@ -114,7 +114,8 @@ func TestDeadlinesAndCloseEndWaiting(t *testing.T) {
 	}
 }
 
-// A peer that is gone is an error, and no signal.
+// TestWriteToClosedPeer checks that writing to a closed connection returns an error rather than
+// killing the process with SIGPIPE.
 func TestWriteToNobody(t *testing.T) {
 	for network, pair := range pairs(t) {
 		t.Run(network, func(t *testing.T) {

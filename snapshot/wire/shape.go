@@ -5,15 +5,14 @@ import (
 	"fmt"
 )
 
-// maxDepth is how deep values may be nested: the decoder calls itself for each
-// level, and none of our messages has more than a few.
+// maxDepth limits the nesting of values. The decoder recurses for each level, and no vmctl message
+// has more than a few.
 const maxDepth = 32
 
-// checkShape walks over one msgpack value and refuses what the decoder would
-// make room for although it cannot be there: an array or map of more elements
-// than bytes follow, or one nested without end.
+// checkShape scans one msgpack value and rejects input that would exhaust the decoder's memory or
+// stack: an array or map with more elements than there are bytes left, or nesting beyond maxDepth.
 func checkShape(body []byte) error {
-	var open [maxDepth]uint64 // elements to come, a level
+	var open [maxDepth]uint64 // remaining elements per level
 	open[0] = 1
 	for depth := 0; depth >= 0; {
 		if open[depth] == 0 {
@@ -38,8 +37,8 @@ func checkShape(body []byte) error {
 	return nil
 }
 
-// stepOver passes over a value without elements, or the head of one that has
-// some.
+// skipHead skips a scalar value or the header of an array or map, and returns the number of
+// elements that follow.
 func stepOver(body []byte) (rest []byte, elements uint64, err error) {
 	if len(body) == 0 {
 		return nil, 0, fmt.Errorf("a value is missing: %w", ErrMalformed)
@@ -78,15 +77,15 @@ func cutOff(body []byte, size uint64) ([]byte, uint64, error) {
 	return body[size:], 0, nil
 }
 
-// valueHead describes what follows a first byte: a length of so many bytes, then
-// that many bytes and a fixed number more, or that many times each elements.
+// valueHead describes what follows a msgpack type byte. First comes a count that is length bytes
+// wide. A container then has count*each elements, and any other value has count+fixed bytes.
 type valueHead struct {
 	length int
 	fixed  uint64
 	each   uint64
 }
 
-// heads are those of the first bytes 0xc4 to 0xdf, from 0xc0 on.
+// heads describes the type bytes 0xc4 to 0xdf, indexed by their offset from 0xc0.
 var heads = [32]valueHead{
 	0x04: {length: 1}, 0x05: {length: 2}, 0x06: {length: 4}, // bytes
 	0x07: {length: 1, fixed: 1}, 0x08: {length: 2, fixed: 1}, 0x09: {length: 4, fixed: 1}, // extensions

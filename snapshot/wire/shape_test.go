@@ -9,8 +9,8 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// TestDecodeMakesNoRoomForWhatIsNotThere: each of these few bytes makes the
-// decoder allocate gigabytes, or call itself until the process ends.
+// TestDecodeRejectsResourceExhaustion checks that Decode rejects inputs that would make the msgpack
+// decoder allocate gigabytes or overflow the stack.
 func TestDecodeMakesNoRoomForWhatIsNotThere(t *testing.T) {
 	for name, body := range map[string][]byte{
 		"array of 2^32-1":            {0xdd, 0xff, 0xff, 0xff, 0xff},
@@ -38,7 +38,8 @@ func TestDecodeMakesNoRoomForWhatIsNotThere(t *testing.T) {
 	}
 }
 
-// TestShapesOfAllValues passes everything that the encoder can write.
+// TestShapesOfAllValues checks that checkShape accepts every kind of value that the encoder writes,
+// and rejects its truncations.
 func TestShapesOfAllValues(t *testing.T) {
 	long := make([]int, 70_000)
 	for _, value := range []any{

@@ -186,13 +186,15 @@ func TestVersions(t *testing.T) {
 	}
 }
 
-// What the first release says and hears in a handshake: it speaks versions 1 and 2.
+// The handshake frames that the first release sends and expects. That release supports versions 1
+// and 2.
 const (
 	releasedHello   = "\x00\x00\x00F\x01\x86\xa5magic\xa5vmctl\xa7version\x02\xabmin_version\x01\xa7cluster\xa4shop\xa4node\xa1a\xa7purpose\xa5lease"
 	releasedWelcome = "\x00\x00\x00\x12\x02\x82\xa7version\x02\xa4node\xa1b"
 )
 
-// TestReleasedNodeIsUnderstood plays the release byte by byte, from either side.
+// TestHandshakeWithFirstRelease replays the first release's handshake byte for byte, as client and
+// as server.
 func TestReleasedNodeIsUnderstood(t *testing.T) {
 	released, ours := net.Pipe()
 	defer released.Close()
@@ -223,7 +225,7 @@ func TestReleasedNodeIsUnderstood(t *testing.T) {
 		}
 		greeted <- err
 	}()
-	// The release takes a hello if its range has 2 in it.
+	// The release accepts a Hello whose version range includes 2.
 	want := strings.Replace(releasedHello, "min_version\x01", "min_version\x02", 1)
 	said := make([]byte, len(want))
 	if _, err := io.ReadFull(released, said); err != nil || string(said) != want {
@@ -287,7 +289,7 @@ func FuzzReceive(f *testing.F) {
 	})
 }
 
-// Frames made and cut without a Conn are the same ones.
+// TestFramesWithoutAConn checks that AppendFrame and CutFrame use the same format as Conn.
 func TestFramesWithoutAConn(t *testing.T) {
 	a, b := net.Pipe()
 	conn := NewConn(a, Options{})

@@ -1,2 +1,3 @@
-// Package s3test runs an S3 server that people use, for tests of places and of backups.
+// Package s3test runs a real S3 server (SeaweedFS or versitygw) for tests of storage backends and
+// backups.
 package s3test

@@ -18,29 +18,31 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
-// AccessKey and SecretKey are what every server here takes.
+// The credentials and the region of every test server.
 const (
 	AccessKey = "tester"
 	SecretKey = "a-key-for-tests"
 	Region    = "us-east-1"
 )
 
-// ErrNone: no such server is installed.
+// ErrNotInstalled means that no supported S3 server is installed.
 var ErrNone = errors.New("there is no S3 server: `make s3` gets one")
 
-// Server has its files in a directory. It ends with the process that started it at the latest.
+// Server is a running S3 server that stores its objects in a directory. It exits no later than the
+// process that started it.
 type Server struct {
 	URL string
 
-	port  int // the first of those that it has
+	port  int // first of its portCount ports
 	input io.Closer
 	done  chan struct{}
 }
 
-// ports is how many a server has, one after the other.
+// portCount is how many consecutive ports a server uses.
 const ports = 8
 
-// programs are those that are known, the best first. Their ports follow each other.
+// programs lists the supported servers in order of preference. Each listens on consecutive ports
+// from port.
 var programs = []struct {
 	name string
 	args func(dir, address string, port int) []string
@@ -57,21 +59,22 @@ var programs = []struct {
 	}},
 }
 
-// Network is where a server is to be reached.
+// Network describes where a server runs and how to reach it.
 type Network struct {
 	Address string
-	// Enter are the words before a command that has it run there; none: here.
+	// CommandPrefix is put before the server's command line to run it in that network. If it is
+	// empty, the server runs on this host.
 	Enter []string
 	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Here is this host by itself.
+// Loopback returns the Network of this host's loopback interface.
 func Here() Network { return Network{Address: "127.0.0.1", Dial: new(net.Dialer).DialContext} }
 
-// Bucket is one that every server has.
+// Bucket is the bucket that Start creates.
 const Bucket = "backups"
 
-// Start starts a server, and waits until it has a bucket.
+// Start starts a server and waits until Bucket exists.
 func Start(ctx context.Context, dir string, on Network) (*Server, error) {
 	port, err := free()
 	if err != nil {
@@ -87,7 +90,8 @@ func Start(ctx context.Context, dir string, on Network) (*Server, error) {
 	if args == nil {
 		return nil, ErrNone
 	}
-	// It ends when nobody holds the other end of its input any more, however this process ends.
+	// The wrapper kills the server when its stdin is closed, which happens however this process
+	// exits.
 	keep := []string{"sh", "-c", `"$@" </dev/null & pid=$!; cat >/dev/null; kill -9 $pid; wait $pid`, "keeper"}
 	words, said := slices.Concat(on.Enter, keep, args), &bytes.Buffer{}
 	keeper := exec.Command(words[0], words[1:]...)
@@ -110,10 +114,10 @@ func Start(ctx context.Context, dir string, on Network) (*Server, error) {
 	return s, nil
 }
 
-// patience is how long a server may take to come up.
+// startTimeout is how long a server may take to start.
 const patience = time.Minute
 
-// makeBucket makes one as soon as the server does that.
+// createBucket creates Bucket, retrying until the server is ready.
 func makeBucket(ctx context.Context, address string, on Network) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -136,7 +140,7 @@ func makeBucket(ctx context.Context, address string, on Network) error {
 	}
 }
 
-// free finds ports that nobody has.
+// findFreePorts returns the first of portCount consecutive unused ports.
 func free() (port int, err error) {
 	for range 100 {
 		var listeners []net.Listener
@@ -161,11 +165,11 @@ func free() (port int, err error) {
 	return 0, fmt.Errorf("there are no %d free ports in a row", ports)
 }
 
-// Close ends the server.
+// Close stops the server.
 func (s *Server) Close() error {
 	err := s.input.Close()
 	<-s.done
-	for i := range ports { // SeaweedFS leaves these
+	for i := range ports { // SeaweedFS leaves its sockets behind
 		left, _ := filepath.Glob(fmt.Sprintf("/tmp/seaweedfs-*-%d.sock", s.port+i))
 		for _, path := range left {
 			err = errors.Join(err, os.Remove(path))
