@@ -1,13 +1,14 @@
-// Package durable makes the changes of files whose order decides what a power
-// cut leaves: a replica's disks, their undo logs, and its record.
+// Package durable performs the file operations whose order determines what survives a power loss,
+// such as those on a replica's disks, undo logs and record.
 //
-// It adds nothing to the system calls but a place where all of them pass: a test
-// that sets Files.Watch sees every change before it is made, can end the world
-// there, and knows from what was not synced what a power cut may leave. It must
-// not know what the files are.
+// It is a thin layer over the system calls that adds one hook. A test that sets Files.Watch sees
+// every change before it is made, can simulate a crash at that point, and can derive from the
+// unsynced changes what a power loss may leave. The package must not depend on what the files
+// contain.
 //
-// Invariants:
-//   - a change that Watch refuses is not made (of a torn write, half of it);
-//   - Sync makes a file's content durable, SyncDir the names in a directory;
-//     nothing else is relied upon, in particular no order of what was not synced.
+// # Invariants
+//
+//   - A change that Watch rejects is not made, except that a torn write is half made.
+//   - Sync makes a file's content durable, and SyncDir makes a directory's entries durable. Callers
+//     rely on nothing else, in particular not on the order of unsynced changes.
 package durable

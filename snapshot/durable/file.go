@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// File is an open file whose changes pass Files.
+// File is an open file whose changes are reported to Files.Watch.
 type File struct {
 	*os.File
 	files Files
@@ -42,8 +42,8 @@ func (f *File) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// Half is how much of p a torn write makes: half of it, and of whole sectors
-// half of the sectors.
+// TornLength returns how many bytes of p a torn write stores: half of them, rounded down to a
+// sector if p consists of whole sectors.
 func Half(p []byte) int {
 	half := len(p) / 2
 	if len(p)%512 == 0 {
@@ -60,7 +60,7 @@ func (f *File) Truncate(length int64) error {
 	return f.File.Truncate(length)
 }
 
-// Sync makes content and length durable; the name is SyncDir's business.
+// Sync makes the file's content and length durable. Its directory entry needs SyncDir.
 func (f *File) Sync() error {
 	if err := f.files.ask(Change{Kind: Sync, Path: f.Name(), File: f}); err != nil {
 		return err
@@ -68,7 +68,7 @@ func (f *File) Sync() error {
 	return f.File.Sync()
 }
 
-// SyncData is Sync without times and other facts that no reading needs.
+// SyncData is like Sync, but skips metadata that reads do not need, such as timestamps (fdatasync).
 func (f *File) SyncData() error {
 	if err := f.files.ask(Change{Kind: Sync, Path: f.Name(), File: f}); err != nil {
 		return err
@@ -76,7 +76,7 @@ func (f *File) SyncData() error {
 	return f.Control(unix.Fdatasync)
 }
 
-// Punch makes a range a hole; EOPNOTSUPP where the file system has none.
+// Punch deallocates a range. It returns EOPNOTSUPP if the file system does not support holes.
 func (f *File) Punch(off, length int64) error {
 	if err := f.files.ask(Change{Kind: Punch, Path: f.Name(), File: f, Offset: off, Length: length}); err != nil {
 		return err
@@ -85,8 +85,8 @@ func (f *File) Punch(off, length int64) error {
 	return f.Control(func(fd int) error { return unix.Fallocate(fd, punch, off, length) })
 }
 
-// Control makes a system call on the file's descriptor, which cannot be closed,
-// and be another file's, meanwhile. It is repeated when a signal interrupts it.
+// Control runs a system call on the file's descriptor, which cannot be closed and reused during the
+// call. It retries on EINTR.
 func (f *File) Control(call func(fd int) error) error {
 	raw, err := f.SyscallConn()
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 )
 
-// Kind is a kind of change.
+// Kind is the type of operation in a Change.
 type Kind string
 
 // The kinds of changes.
@@ -23,22 +23,22 @@ const (
 	SyncDir  Kind = "syncdir"
 )
 
-// Change is one change of a file or of a directory's names.
+// Change describes one operation on a file or on a directory's entries.
 type Change struct {
 	Kind   Kind
-	Path   string // as it was opened, if the file has another name by now
-	File   *File  // nil: a change of names only
-	To     string // of a Rename
-	Offset int64  // of a Write or Punch; of a Truncate the new length
-	Length int64  // of a Punch
-	Data   []byte // of a Write; the watcher's only during the call
+	Path   string // the path at open, even if the file was renamed since
+	File   *File  // nil if only directory entries change
+	To     string // new path, for Rename
+	Offset int64  // offset for Write and Punch; new length for Truncate
+	Length int64  // for Punch
+	Data   []byte // for Write; valid only during the Watch call
 }
 
-// ErrTorn, from Watch, makes a Write stop half-way.
+// ErrTorn can be returned by Watch to make a Write stop halfway.
 var ErrTorn = errors.New("torn write")
 
-// Files makes changes. The zero value is good. Watch is nil outside of tests; its
-// error is the change's.
+// Files performs file operations. The zero value is ready to use. Only tests set Watch, which is
+// called before each change and fails the change by returning an error.
 type Files struct {
 	Watch func(Change) error
 }
@@ -50,8 +50,8 @@ func (f Files) ask(c Change) error {
 	return f.Watch(c)
 }
 
-// Open opens a file to read and write. With O_CREATE in flag it is made if it is
-// not there; its name is durable after SyncDir.
+// Open opens a file for reading and writing. With O_CREATE in flag it creates a missing file, whose
+// directory entry is durable after SyncDir.
 func (f Files) Open(path string, flag int) (*File, error) {
 	file := &File{files: f}
 	if f.Watch != nil && flag&(os.O_CREATE|os.O_TRUNC) != 0 {
@@ -72,9 +72,10 @@ func (f Files) Open(path string, flag int) (*File, error) {
 	return file, nil
 }
 
-// Place makes the file at path, or replaces it: it has what fill writes, or is not
-// there and nothing is left of it. With fill syncing it that holds in a power cut;
-// its name is durable after SyncDir. The caller closes the file.
+// WriteAtomic creates or replaces the file at path with the content that fill writes, by renaming a
+// temporary file. After an error it leaves nothing new behind. The content survives a power loss if
+// fill syncs it, and the directory entry is durable after SyncDir. The caller closes the returned
+// file.
 func (f Files) Place(path string, fill func(*File) error) (*File, error) {
 	temporary := path + TemporarySuffix
 	file, err := f.Open(temporary, os.O_CREATE|os.O_TRUNC)
@@ -84,18 +85,17 @@ func (f Files) Place(path string, fill func(*File) error) (*File, error) {
 	if err = fill(file); err == nil {
 		err = f.Rename(temporary, path)
 	}
-	if err != nil { // a disk without room, say, which its remains would make fuller
+	if err != nil { // the disk may be full, so do not leave the temporary file
 		return nil, errors.Join(err, file.Close(), f.Remove(temporary))
 	}
 	return file, nil
 }
 
-// TemporarySuffix ends the names of files that Place has not finished. A power cut
-// leaves them: who owns the directory removes them.
+// TemporarySuffix ends the names of WriteAtomic's temporary files. A power loss can leave such
+// files behind, and the directory's owner must remove them.
 const TemporarySuffix = ".tmp"
 
-// MakeDir makes a directory and those it is in, as far as they are not there,
-// durably.
+// MakeDir durably creates a directory and any missing parents.
 func (f Files) MakeDir(path string) error {
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
 		return nil
@@ -114,7 +114,7 @@ func (f Files) MakeDir(path string) error {
 	return f.SyncDir(filepath.Dir(path))
 }
 
-// Rename gives a file another name, which a SyncDir makes durable.
+// Rename renames a file. The new name is durable after SyncDir.
 func (f Files) Rename(from, to string) error {
 	if err := f.ask(Change{Kind: Rename, Path: from, To: to}); err != nil {
 		return err
@@ -130,7 +130,7 @@ func (f Files) Remove(path string) error {
 	return os.Remove(path)
 }
 
-// SyncDir makes the names in a directory durable.
+// SyncDir makes the entries of a directory durable.
 func (f Files) SyncDir(path string) error {
 	if err := f.ask(Change{Kind: SyncDir, Path: path}); err != nil {
 		return err

@@ -12,20 +12,21 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// Disk is a disk of an activity log.
+// Disk describes a disk covered by an activity log.
 type Disk struct {
 	Name string
 	Size int64
 }
 
-// ActivityLog is the durable set of hot extents: those that QEMU may write to without asking.
-// Mark and Touch are safe for concurrent use. One goroutine calls the other methods.
+// ActivityLog is the durable set of hot extents, which QEMU may write without first calling Mark
+// through its write filter. Mark and Touch are safe for concurrent use. A single goroutine must
+// call the other methods.
 type ActivityLog struct {
 	ledger *Ledger
 	id     string
 	disks  []Disk
-	first  []int64 // sector of each disk
-	ahead  int64   // extents that a sequential writer gets at once
+	first  []int64 // first sector of each disk
+	ahead  int64   // extra extents marked for a sequential writer
 	wake   chan struct{}
 
 	syncing sync.Mutex // held while sectors are written; taken before mu
@@ -35,10 +36,10 @@ type ActivityLog struct {
 	content []byte
 	dirty   map[int64]bool // sectors that differ from the file
 	hot     map[extent]*heat
-	marked  uint64 // counts the batches of new bits
-	synced  uint64 // the last batch that is durable
-	era     uint64 // counts the filters in QEMU
-	armed   bool   // every write passes the filter
+	marked  uint64 // number of the latest batch of bit changes
+	synced  uint64 // number of the latest durable batch
+	era     uint64 // incremented for each new filter in QEMU
+	armed   bool   // every write goes through the filter
 	failure error  // why the log was invalidated
 }
 
@@ -49,15 +50,15 @@ type extent struct {
 
 type heat struct {
 	batch    uint64
-	era      uint64 // the last one in which the extent was marked or kept
+	era      uint64 // last era in which the extent was marked or stayed hot
 	used     time.Time
-	unlocked bool // the current filter lets its writes pass
+	unlocked bool // the current filter passes writes to the extent
 }
 
-// readAhead is how many extents a sequential writer gets with one sync: 64 MiB.
+// readAhead is the number of extra extents (64 MiB) that one sync marks for a sequential writer.
 const readAhead = 16
 
-// DropActivityLog removes the activity log, durably, before QEMU writes without it.
+// DropActivityLog durably removes the activity log. Call it before QEMU writes without the log.
 func (l *Ledger) DropActivityLog() error {
 	l.mu.Lock()
 	l.LogID = ""
@@ -65,7 +66,7 @@ func (l *Ledger) DropActivityLog() error {
 	return l.remove(l.logPath())
 }
 
-// NewActivityLog creates an empty log. It counts only after its first EndCooling. limit is the
+// NewActivityLog creates an empty log, which becomes valid with its first EndCooling. limit is the
 // size of the hot set in bytes.
 func (l *Ledger) NewActivityLog(disks []Disk, limit int64) (*ActivityLog, error) {
 	a := &ActivityLog{
@@ -82,7 +83,7 @@ func (l *Ledger) NewActivityLog(disks []Disk, limit int64) (*ActivityLog, error)
 	return a, nil
 }
 
-// Wake is signaled when extents have become hot, and when the log has failed.
+// Wake returns a channel that is signaled when extents become hot or the log fails.
 func (a *ActivityLog) Wake() <-chan struct{} { return a.wake }
 
 func (a *ActivityLog) signal() {
@@ -92,8 +93,8 @@ func (a *ActivityLog) signal() {
 	}
 }
 
-// Mark makes the extents of a byte range hot, durably. After nil the write may proceed, because
-// the log either covers it or no longer exists.
+// Mark durably marks the extents of a byte range hot. If it returns nil the write may proceed,
+// because the log either covers the write or no longer exists.
 func (a *ActivityLog) Mark(disk int, off, length int64) error {
 	first, last := off/ExtentSize, (off+max(length, 1)-1)/ExtentSize
 	now := time.Now()
@@ -135,8 +136,8 @@ func (a *ActivityLog) setBit(e extent, hot bool) {
 	a.dirty[n] = true
 }
 
-// sync writes the changed sectors, unless the batch is durable already. Writes that wait at the
-// same time share one sync.
+// sync writes the changed sectors, unless the batch is already durable. Concurrent writes share one
+// sync.
 func (a *ActivityLog) sync(batch uint64) error {
 	a.syncing.Lock()
 	defer a.syncing.Unlock()
@@ -179,7 +180,7 @@ func (a *ActivityLog) invalidate(why error) error {
 	return a.ledger.DropActivityLog()
 }
 
-// ErrBypassed means that QEMU wrote to a cold extent without asking.
+// ErrBypassed means that QEMU wrote to a cold extent without marking it first.
 var ErrBypassed = errors.New("a write has bypassed the activity log")
 
 // Touch records a write that QEMU has mirrored. If its extents are not hot, the filter is
@@ -208,7 +209,8 @@ func (a *ActivityLog) Err() error {
 	return a.failure
 }
 
-// Hot returns the size of the hot set, and of its part that was not written since a time.
+// HotBytes returns the size of the hot set, and of the part that was not written since the given
+// time.
 func (a *ActivityLog) Hot(since time.Time) (all, idle int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -220,8 +222,8 @@ func (a *ActivityLog) Hot(since time.Time) (all, idle int64) {
 	return int64(len(a.hot)) * ExtentSize, idle
 }
 
-// Unlockable returns, for each disk, the durably hot extents for which the current filter still
-// asks. It returns each extent once for each filter.
+// Unlockable returns, for each disk, the durably hot extents that the current filter still
+// intercepts. It returns each extent once per filter.
 func (a *ActivityLog) Unlockable() []Set {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -235,9 +237,9 @@ func (a *ActivityLog) Unlockable() []Set {
 	return sets
 }
 
-// BeginCooling selects the extents that stay hot: the most recently used ones, up to keep bytes,
-// that were written since a time. The caller then gives QEMU a new filter, and waits until every
-// write that passed the old one is recorded in the ledger.
+// BeginCooling selects the extents that stay hot: the most recently used ones that were written
+// since the given time, up to keep bytes. The caller then installs a new filter in QEMU, and waits
+// until every write that passed the old filter is recorded in the ledger.
 func (a *ActivityLog) BeginCooling(keep int64, since time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -282,5 +284,5 @@ func (a *ActivityLog) EndCooling() error {
 	return nil
 }
 
-// Close closes the file, which stays for EndRun. No Mark may be under way.
+// Close closes the file and leaves it in place for EndRun. No Mark call may be running.
 func (a *ActivityLog) Close() error { return a.file.Close() }

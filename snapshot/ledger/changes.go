@@ -4,10 +4,11 @@ import (
 	"slices"
 )
 
-// maxSnapshots is how many snapshots a copy tracks: its own and those of the other host.
+// maxSnapshots is the number of snapshots that a copy tracks, including those of the other host.
 const maxSnapshots = 4
 
-// snapshot tracks where the copy may differ from one snapshot. A disk without a map is unknown.
+// snapshot tracks where the copy may differ from one snapshot. The changes of a disk without a map
+// are unknown.
 type snapshot struct {
 	id      string
 	changed Maps
@@ -33,8 +34,8 @@ func (l *Ledger) find(id string) int {
 	return slices.IndexFunc(l.snapshots, func(s *snapshot) bool { return s.id == id })
 }
 
-// Track begins to record the changes since a snapshot. Call it before the snapshot's point in
-// time, or add the earlier writes with Keep. Keep or Untrack follows.
+// Track starts recording the changes since a snapshot. Call it before the snapshot's point in time,
+// or pass the earlier writes to CommitSnapshot. It must be followed by CommitSnapshot or Untrack.
 func (l *Ledger) Track(id string, disks []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -48,7 +49,7 @@ func (l *Ledger) Track(id string, disks []string) {
 	l.snapshots = append(l.snapshots, s)
 }
 
-// Keep stores the tracking of a snapshot that is complete, and adds earlier writes to it.
+// CommitSnapshot adds earlier writes to the changes of a completed snapshot, and stores them.
 func (l *Ledger) Keep(id string, earlier Maps) error {
 	l.mu.Lock()
 	tracked := l.find(id) >= 0
@@ -56,7 +57,7 @@ func (l *Ledger) Keep(id string, earlier Maps) error {
 	if !tracked {
 		return nil
 	}
-	flushed := l.Flush() // a power cut must not take back what the snapshot has read
+	flushed := l.Flush() // a power loss must not undo data that the snapshot has read
 	return l.update(func() bool {
 		i := l.find(id)
 		if i < 0 {
@@ -90,7 +91,7 @@ func (l *Ledger) trimSnapshots() {
 	}
 }
 
-// Snapshots returns the tracked snapshots, the newest first.
+// Snapshots returns the IDs of the tracked snapshots, newest first.
 func (l *Ledger) Snapshots() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -121,8 +122,9 @@ func (l *Ledger) Changed(id, disk string) (changed Set, known bool) {
 	return changed.Clone(), known
 }
 
-// Absorb adds the content of QEMU's dirty bitmaps. A disk that is in disks and has no map in
-// written had no bitmap, and is forgotten. If the writes were not mirrored, they are out of sync.
+// AddDirtyBitmaps adds the content of QEMU's dirty bitmaps. A disk that is listed in disks but
+// missing from written had no bitmap, and its metadata is dropped. Unless mirrored is set, the
+// writes are also marked out of sync.
 func (l *Ledger) Absorb(disks []string, written Maps, mirrored bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -138,8 +140,8 @@ func (l *Ledger) Absorb(disks []string, written Maps, mirrored bool) {
 	}
 }
 
-// exportChanges encodes the complete snapshots that pass a filter, with further chunks added.
-// The caller holds mu.
+// exportChanges encodes the completed snapshots that wanted selects, adding the chunks in also. The
+// caller holds mu.
 func (l *Ledger) exportChanges(wanted func(id string) bool, also Maps) (all []Changes) {
 	for _, s := range l.snapshots {
 		if s.pending || wanted != nil && !wanted(s.id) {

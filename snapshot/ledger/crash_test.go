@@ -18,9 +18,9 @@ import (
 	"vmctl/snapshot/shmtest"
 )
 
-// These tests drive two ledgers as the replicator and QEMU do, and cut the power of either or
-// both hosts at every step. The ledgers' files are real. The image is a model that has two
-// chunks in each extent, and loses any write that was not flushed.
+// These tests drive two ledgers as the replicator and QEMU do, and cut the power of either or both
+// hosts at every step. The ledger files are real. The image is a model with two chunks per extent,
+// and may lose any unflushed write.
 
 const (
 	modelChunks = 12
@@ -42,7 +42,7 @@ type host struct {
 	dir           string
 	platter       *durabletest.Platter
 	cache, stable image
-	left          *image // what the power cut has left; nil: the host is up
+	left          *image // the image after the power loss; nil while the host is up
 	boots         int
 	hasRun        bool
 	undo          map[int]int // the replica's content at the last checkpoint
@@ -52,7 +52,7 @@ type world struct {
 	t              *testing.T
 	root           string
 	mutant         mutant
-	random, chance *rand.Rand // for the scenario, and for what a power cut leaves
+	random, chance *rand.Rand // for the scenario, and for the effects of a power loss
 	owner, replica *host
 	clock          int
 
@@ -60,7 +60,7 @@ type world struct {
 	victims      int // bit 0: the owner; bit 1: the replica
 
 	log       *ActivityLog
-	unlocked  map[int]bool // extents
+	unlocked  map[int]bool // keyed by extent
 	bitmap    Set
 	work      Set
 	mirrored  bool
@@ -134,7 +134,7 @@ func (w *world) apply(chunk int) {
 	w.put(h, chunk, w.owner.cache[chunk])
 }
 
-// write is a write of the guest, which completes unless its own host fails.
+// write simulates a guest write, which completes unless the owner fails.
 func (w *world) write() {
 	chunk := w.random.IntN(modelChunks)
 	if w.log != nil && !w.unlocked[chunk/2] {
@@ -185,7 +185,7 @@ func (w *world) closeLog() {
 	w.log, w.mirrored = nil, false
 }
 
-// start boots the guest, and begins to protect it.
+// start boots the guest and starts mirroring.
 func (w *world) start() {
 	h := w.owner
 	h.Verify()
@@ -204,7 +204,7 @@ func (w *world) start() {
 }
 
 func (w *world) stop(clean bool) {
-	if !clean { // a write that the mirror never gets
+	if !clean { // a write that never reaches the mirror
 		w.mirrored = false
 		w.write()
 	}
@@ -249,7 +249,7 @@ func (w *world) unlink() {
 	}
 }
 
-// resync compares the first chunks of the work, or all of it.
+// resync compares either all dirty chunks or only the first few.
 func (w *world) resync() {
 	end := []int{modelChunks, modelChunks, w.random.IntN(modelChunks)}[w.random.IntN(3)]
 	var rest Set
@@ -368,7 +368,7 @@ func (w *world) checkChanges() {
 	}
 }
 
-// play runs a scenario with a power cut at a step, and a second one soon after it. It returns
+// play runs a scenario with a power loss at step cutAt and a second one soon afterwards. It returns
 // nil if the scenario has fewer steps.
 func play(t *testing.T, root string, m mutant, seed uint64, cutAt, victims int) *world {
 	dir, err := os.MkdirTemp(root, "")
@@ -404,7 +404,7 @@ func play(t *testing.T, root string, m mutant, seed uint64, cutAt, victims int) 
 	return w
 }
 
-// everyCut plays a scenario with each cut, and returns the first fault.
+// everyCut runs a scenario with a power loss at each step in turn, and returns the first violation.
 func everyCut(t *testing.T, m mutant, seed uint64) (links, partial int, wrong error) {
 	root := shmtest.TempDir(t)
 	for cutAt := 1; ; cutAt++ {
@@ -430,7 +430,8 @@ func TestPowerCutAtEveryStep(t *testing.T) {
 		must(t, err)
 		links, partial = links+l, partial+p
 	}
-	// The first link of each scenario compares everything, and so does one after a cut during a start.
+	// The first link of each scenario does a full resync, and so does a link after a power loss
+	// during a start.
 	if t.Logf("%d of %d resyncs were partial", partial, links); partial < links/3 {
 		t.Error("the ledgers rarely spare a full resync")
 	}

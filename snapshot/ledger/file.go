@@ -16,7 +16,8 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// The ledger's file is the magic, a CRC-32C, and a record in msgpack. It is replaced as a whole.
+// The ledger file consists of the magic, a CRC-32C and a msgpack record. It is always replaced
+// atomically.
 const (
 	fileName  = "ledger"
 	fileMagic = "vmledger1\n"
@@ -24,9 +25,9 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// header has the scalar fields of a ledger.
+// header holds the scalar fields of a ledger.
 type header struct {
-	Generation string `msgpack:"generation"` // empty: none
+	Generation string `msgpack:"generation"` // empty if there is none
 	// Proposed is a newer generation that the replica may have stored already.
 	Proposed string `msgpack:"proposed"`
 	State    state  `msgpack:"state"`
@@ -35,9 +36,9 @@ type header struct {
 	Lossy      bool   `msgpack:"lossy"`
 	Unverified bool   `msgpack:"unverified"`
 	Boot       string `msgpack:"boot"`
-	LogID      string `msgpack:"log"`    // of the activity log that completes the maps; empty: none
-	Reason     string `msgpack:"reason"` // why the generation or a disk was last forgotten
-	Saved      int64  `msgpack:"saved"`  // wall clock in nanoseconds
+	LogID      string `msgpack:"log"`    // ID of the activity log that completes the maps, if any
+	Reason     string `msgpack:"reason"` // why the generation or a disk was last dropped
+	Saved      int64  `msgpack:"saved"`  // Unix time in nanoseconds
 }
 
 type record struct {
@@ -52,7 +53,7 @@ type record struct {
 func (l *Ledger) path() string    { return filepath.Join(l.opts.Dir, fileName) }
 func (l *Ledger) logPath() string { return filepath.Join(l.opts.Dir, l.opts.LogName) }
 
-// load reads the file, and returns why it cannot be used. A missing file needs no reason.
+// load reads the file. It returns why the file is unusable, or "" if the file is valid or missing.
 func (l *Ledger) load() (reason string) {
 	raw, err := os.ReadFile(l.path())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -121,7 +122,7 @@ func (l *Ledger) save() error {
 	promoted := l.promoted && l.State != receiving
 	l.mu.Unlock()
 	var err error
-	if promoted { // the new record no longer says that acknowledged writes may be in the page cache
+	if promoted { // the new record no longer marks acknowledged writes as possibly unflushed
 		err = l.Flush()
 	}
 	var content []byte
@@ -155,7 +156,7 @@ func (l *Ledger) replace(path string, content []byte) error {
 	return file.Close()
 }
 
-// place creates or replaces a file durably, and leaves it open.
+// writeFile durably creates or replaces a file, and returns it open.
 func (l *Ledger) place(path string, content []byte) (*durable.File, error) {
 	file, err := l.opts.Files.Place(path, func(file *durable.File) error {
 		if _, err := file.Write(content); err != nil {

@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// Report is what a replica tells the owner before a stream opens.
+// Report is the ledger state that a replica sends to the owner before a stream opens.
 type Report struct {
 	Generation  string   `msgpack:"generation"`
 	Proposed    string   `msgpack:"proposed,omitempty"`
@@ -16,10 +16,10 @@ type Report struct {
 	Reason      string   `msgpack:"reason,omitempty"`
 	OutOfSync   Encoded  `msgpack:"out_of_sync"`
 	Unconfirmed Encoded  `msgpack:"unconfirmed"`
-	Snapshots   []string `msgpack:"snapshots,omitempty"` // whose changed blocks it tracks
+	Snapshots   []string `msgpack:"snapshots,omitempty"` // snapshots whose changed blocks the replica tracks
 }
 
-// Report describes the replica. Call Receive and Bind first.
+// Report returns the replica's ledger state. Call BeginReceive and Bind first.
 func (l *Ledger) Report() *Report {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -29,16 +29,17 @@ func (l *Ledger) Report() *Report {
 
 // Match is the result of comparing the owner's ledger with the replica's.
 type Match struct {
-	// Generation is the one that both share. If it is empty, the ledgers say nothing.
+	// Generation is the generation that both ledgers share. If it is empty, the ledgers cannot
+	// limit the resync.
 	Generation string
-	// Differs is where the copies may differ, besides the owner's own out-of-sync map.
+	// Differs is where the copies may differ, in addition to the owner's own out-of-sync map.
 	Differs Maps
-	// Reason says why there is no common generation, or why a whole disk differs.
+	// Reason explains why there is no common generation, or why a whole disk differs.
 	Reason string
 }
 
 // Match compares the owner's ledger with a replica's report, which is nil for a peer without
-// ledgers. unbroken means that the caller knows that this replica has lost no write.
+// ledgers. Set noLostWrites if the replica is known to have lost no write.
 func (l *Ledger) Match(r *Report, unbroken bool) (m Match, err error) {
 	err = l.update(func() bool {
 		m = l.match(r, unbroken)
@@ -66,7 +67,7 @@ func (l *Ledger) match(r *Report, unbroken bool) (m Match) {
 	case m.Generation != "":
 	case r.Generation == "":
 		return Match{Reason: cmp.Or(m.Reason, "the replica is new, or was written by a version without disk generations")}
-	case l.Generation == "": // an invalidated ledger is removed, so its reason ends with the agent
+	case l.Generation == "": // an invalidated ledger is removed, so a restart loses its reason
 		return Match{Reason: cmp.Or(m.Reason, "the owner's disk ledger is missing or was invalidated")}
 	default:
 		return Match{Reason: cmp.Or(m.Reason, "the replica is of another generation than the disks")}
@@ -93,8 +94,8 @@ func (l *Ledger) match(r *Report, unbroken bool) (m Match) {
 	return m
 }
 
-// Admit is called on the replica before a stream writes. An owner that does not share the
-// replica's generation writes where no ledger records it, so the generation is dropped.
+// Admit must be called on the replica before a stream writes. If the owner does not share the
+// replica's generation, no ledger records the stream's writes, so Admit drops the generation.
 func (l *Ledger) Admit(generation string) error {
 	return l.update(func() bool {
 		if generation == "" || generation != l.Generation && generation != l.Proposed {
@@ -105,7 +106,7 @@ func (l *Ledger) Admit(generation string) error {
 	})
 }
 
-// Record replaces the out-of-sync map by the owner's current one. It does no I/O.
+// SetOutOfSync replaces the out-of-sync map with the owner's current map. It does no I/O.
 func (l *Ledger) Record(outOfSync Maps) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -130,20 +131,20 @@ type Proposal struct {
 	Generation string `msgpack:"generation"`
 	// Lost is where a lossy replica may have lost writes.
 	Lost Encoded `msgpack:"lost,omitempty"`
-	// Snapshots are the changed blocks that the replica does not track yet.
+	// Snapshots holds the changed blocks of the snapshots that the replica does not track yet.
 	Snapshots []Changes `msgpack:"snapshots,omitempty"`
 }
 
-// Prepare picks the next generation and stores it, so that both hosts still match if the
-// owner fails after the replica has stored it.
+// Prepare picks the next generation and stores it, so that the ledgers still match if the owner
+// fails after the replica has stored the generation.
 func (l *Ledger) Prepare() (generation string, err error) {
 	generation = rand.Text()
 	return generation, l.update(func() bool { l.Proposed = generation; return true })
 }
 
-// Propose returns the proposal for a prepared generation, or nil if that was dropped since. The
-// caller puts it into the stream before any further write. outOfSync is the current map, lossy
-// is what the replica has reported, and snapshots are those to pass on.
+// Propose returns the proposal for a prepared generation, or nil if the generation was dropped
+// meanwhile. The caller must queue the proposal before any further write. outOfSync is the current
+// map, lossy is the flag from the replica's report, and snapshots lists the snapshots to include.
 func (l *Ledger) Propose(generation string, outOfSync Maps, lossy bool, snapshots []string) *Proposal {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -160,7 +161,8 @@ func (l *Ledger) Propose(generation string, outOfSync Maps, lossy bool, snapshot
 	return p
 }
 
-// Offer takes the changed blocks of a proposal, at the proposal's position in the stream.
+// ImportProposal adds the changed blocks of a proposal to the replica's ledger. Call it at the
+// proposal's position in the stream.
 func (l *Ledger) Offer(p *Proposal) error {
 	lost, err := p.Lost.decode()
 	if err != nil {
@@ -175,8 +177,8 @@ func (l *Ledger) Offer(p *Proposal) error {
 	return l.importChanges(p.Snapshots)
 }
 
-// Accept stores a proposed generation on the replica, whose images the caller has flushed.
-// The owner's ledger has everything that the replica had reported.
+// Accept stores a proposed generation on the replica, whose images the caller must have flushed. It
+// clears the replica's maps, because the owner's ledger has everything that the replica reported.
 func (l *Ledger) Accept(generation string) (accepted bool, err error) {
 	err = l.update(func() bool {
 		if accepted = l.State == receiving && l.Replica && !l.promoted; !accepted {
@@ -204,7 +206,8 @@ func (l *Ledger) Confirm(generation string) error {
 	})
 }
 
-// Settled reports whether a new generation would confirm nothing.
+// IsConfirmed reports whether the ledger has a generation and no unconfirmed chunks, so that a new
+// generation is unnecessary.
 func (l *Ledger) Settled() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -15,35 +15,36 @@ import (
 // Options describe a copy of a guest's disks.
 type Options struct {
 	Dir     string // holds the ledger and the activity log
-	LogName string // of the activity log in Dir
+	LogName string // file name of the activity log in Dir
 	Guest   string
 	Boot    string // ID of this host's current boot
-	// Booted is when that boot began.
+	// Booted is the time at which this host booted.
 	Booted time.Time
 	// Path returns the image file of a disk.
 	Path func(disk string) string
-	// Others, if set, returns the files that a disk's image names: external data files, which QEMU
-	// writes to, and backing files.
+	// ReferencedFiles, if set, returns the files that a disk's image refers to: external data
+	// files, which QEMU writes to, and backing files.
 	Others func(disk string) (data, backing []string)
-	// HasRun is set if this host has run the guest from these files since they were last made a
-	// replica. A failover stores that fact anyway, so it need not wait for the ledger as well.
+	// HasRun is set if this host has run the guest from these files since they last became a
+	// replica. A failover stores that fact anyway, so it does not have to wait for the ledger as
+	// well.
 	HasRun bool
 	Log    *slog.Logger
 
 	Files durable.Files
-	Stat  func(path string) Seal // nil: the file system is asked
+	Stat  func(path string) Seal // replaces statx in tests
 }
 
-// state says who may write to the images.
+// state identifies what may write to the images.
 type state string
 
 const (
-	idle      state = "idle"      // nobody: the seals are valid
+	idle      state = "idle"      // nothing; the seals are valid
 	running   state = "running"   // QEMU
 	receiving state = "receiving" // the replica's receiver
 )
 
-// Ledger is the metadata of one copy. It is safe for concurrent use.
+// Ledger is the resync metadata of one copy of a guest's disks. It is safe for concurrent use.
 type Ledger struct {
 	opts   Options
 	mutant mutant
@@ -57,15 +58,15 @@ type Ledger struct {
 	outOfSync   Maps
 	unconfirmed Maps
 	written     Maps // not yet folded into unconfirmed, next and snapshots
-	next        Maps // becomes unconfirmed when the proposed generation is confirmed; nil: none is
+	next        Maps // replaces unconfirmed when the proposal is confirmed; nil without one
 	snapshots   []*snapshot
-	promoted    bool // the replica has become the guest, and the stored record does not say so yet
-	exact       bool // outOfSync and written cover every write of the QEMU that has just ended
+	promoted    bool // the replica was promoted, but the stored record does not show that yet
+	exact       bool // outOfSync and written cover every write of the QEMU that just exited
 }
 
-// entry is what the ledger knows of one image.
+// entry is the ledger's metadata for one image.
 type entry struct {
-	Size int64 `msgpack:"size"` // that the maps cover; everything beyond it differs
+	Size int64 `msgpack:"size"` // size that the maps cover; everything beyond it differs
 	Seal Seal  `msgpack:"seal"`
 }
 
@@ -102,13 +103,13 @@ func open(opts Options, m mutant) *Ledger {
 	return l
 }
 
-// reset forgets everything. The caller holds mu.
+// reset discards all metadata. The caller holds mu.
 func (l *Ledger) reset(reason string) {
 	l.Generation, l.Proposed, l.LogID, l.Lossy, l.Reason = "", "", "", false, reason
 	l.disks, l.outOfSync, l.unconfirmed, l.written, l.next, l.snapshots = map[string]*entry{}, Maps{}, Maps{}, Maps{}, nil, nil
 }
 
-// forget drops all knowledge of one disk. The caller holds mu.
+// forget discards the metadata of one disk. The caller holds mu.
 func (l *Ledger) forget(disk string) {
 	delete(l.disks, disk)
 	for _, m := range l.allMaps() {
@@ -124,7 +125,7 @@ func (l *Ledger) allMaps() []Maps {
 	return all
 }
 
-// update changes the ledger and stores it, if change returns true.
+// update runs change under mu, and stores the ledger if change returns true.
 func (l *Ledger) update(change func() (store bool)) error {
 	l.mu.Lock()
 	store := change()
@@ -135,18 +136,18 @@ func (l *Ledger) update(change func() (store bool)) error {
 	return l.save()
 }
 
-// Invalidate forgets everything, durably. The reason is reported with the next full resync.
+// Invalidate durably discards all metadata. The reason is reported with the next full resync.
 func (l *Ledger) Invalidate(reason string) error {
 	return l.update(func() bool { l.reset(reason); return true })
 }
 
-// Distrust drops the generation, durably, but keeps the changed blocks of snapshots: the copy is
-// intact, and it is unknown where the other copy differs from it.
+// DropGeneration durably drops the generation, but keeps the changed blocks of snapshots. Use it
+// when this copy is intact but its differences from the other copy are unknown.
 func (l *Ledger) Distrust(reason string) error {
 	return l.update(func() bool { return l.dropGeneration(reason) })
 }
 
-// dropGeneration reports whether there was one. The caller holds mu.
+// dropGeneration drops the generation and reports whether there was one. The caller holds mu.
 func (l *Ledger) dropGeneration(reason string) bool {
 	had := l.Generation != "" || l.Proposed != ""
 	if l.Lossy {
@@ -159,14 +160,14 @@ func (l *Ledger) dropGeneration(reason string) bool {
 	return had
 }
 
-// Wrote records a write to this copy. It does no I/O.
+// RecordWrite records a write to this copy. It does no I/O.
 func (l *Ledger) Wrote(disk string, off, length int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.written.Add(disk, off, length)
 }
 
-// Diverged records a write that the other copy does not receive, such as a rollback.
+// RecordLocalWrite records a write that the other copy does not receive, such as a rollback.
 func (l *Ledger) Diverged(disk string, off, length int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -188,8 +189,8 @@ func (l *Ledger) fold() {
 	clear(l.written)
 }
 
-// Bind names the disks and their sizes, and returns where this copy may differ from the other.
-// A disk that is new or smaller differs everywhere, and one that has grown in its new part.
+// Bind sets the disks and their sizes, and returns where this copy may differ from the other. A new
+// or shrunken disk differs everywhere, and a grown disk differs in its new part.
 func (l *Ledger) Bind(sizes map[string]int64) Maps {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -218,9 +219,10 @@ func (l *Ledger) entry(disk string) *entry {
 	return l.disks[disk]
 }
 
-// BeginRun records, durably, that QEMU is about to write. Call Verify before QEMU opens the images.
+// BeginRun durably records that QEMU is about to write. Call CheckSeals before QEMU opens the
+// images.
 func (l *Ledger) BeginRun() error {
-	if err := l.EndRun(false); err != nil { // of a start that has failed
+	if err := l.EndRun(false); err != nil { // ends the run of a failed start
 		return err
 	}
 	return l.update(func() bool {
@@ -229,7 +231,8 @@ func (l *Ledger) BeginRun() error {
 	})
 }
 
-// Adopt is called for a QEMU that an earlier agent has started.
+// Adopt must be called for a QEMU that a previous agent started. It invalidates the ledger unless
+// the ledger recorded that run.
 func (l *Ledger) Adopt() error {
 	return l.update(func() bool {
 		if l.State == running && l.Boot == l.opts.Boot {
@@ -241,16 +244,16 @@ func (l *Ledger) Adopt() error {
 	})
 }
 
-// Exact declares that every write of the running guest was recorded, and that no other write
-// can complete without an error. BeginRun takes the declaration back.
+// SetExact declares whether every write of the running guest was recorded and no further write can
+// succeed. BeginRun clears the flag.
 func (l *Ledger) Exact(exact bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.exact = exact
 }
 
-// EndRun records that QEMU is gone, if it was not recorded yet. clean means that QEMU had
-// completed and flushed all writes. Otherwise the activity log says what may differ.
+// EndRun records that QEMU has exited, unless that is already recorded. clean means that QEMU
+// completed and flushed all writes. Otherwise the activity log determines what may differ.
 func (l *Ledger) EndRun(clean bool) error {
 	l.mu.Lock()
 	was, id := l.State, l.LogID
@@ -285,7 +288,7 @@ func (l *Ledger) EndRun(clean bool) error {
 	return errors.Join(failed, l.remove(l.logPath()))
 }
 
-// recover adds what an unclean end may have left different. The caller holds mu.
+// recover marks the chunks that may differ after an unclean exit. The caller holds mu.
 func (l *Ledger) recover(hot Maps) {
 	l.fold()
 	for disk := range l.disks {
@@ -302,7 +305,7 @@ func (l *Ledger) recover(hot Maps) {
 	l.Unverified = true
 }
 
-// Receive records, durably, that the copy is a replica that may be written to. It reports
+// BeginReceive durably records that the copy is a replica that streams may write to. It reports
 // whether an image was modified or replaced while it was sealed.
 func (l *Ledger) Receive() (tampered bool, err error) {
 	if err := l.EndRun(false); err != nil {
@@ -317,7 +320,7 @@ func (l *Ledger) Receive() (tampered bool, err error) {
 	return tampered, err
 }
 
-// Rest seals a replica whose images are flushed and that no stream writes to.
+// EndReceive seals a replica. Its images must be flushed, and no stream may be writing.
 func (l *Ledger) Rest() error {
 	return l.update(func() bool {
 		if l.State != receiving || l.promoted {
@@ -328,7 +331,8 @@ func (l *Ledger) Rest() error {
 	})
 }
 
-// Promote is called before a replica is rolled back or run. It does no I/O: see Options.HasRun.
+// Promote must be called before a replica is rolled back or run. It does no I/O; see
+// Options.HasRun.
 func (l *Ledger) Promote() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -337,7 +341,7 @@ func (l *Ledger) Promote() {
 	}
 }
 
-// Promoted stores the ledger of a promoted replica whose guest stays stopped.
+// SealPromoted seals and stores the ledger of a promoted replica whose guest stays stopped.
 func (l *Ledger) Promoted() error {
 	return l.update(func() bool {
 		if l.State != receiving || !l.promoted {
@@ -348,7 +352,8 @@ func (l *Ledger) Promoted() error {
 	})
 }
 
-// SavePromotion stores the ledger if the stored one still describes a replica. That flushes the images.
+// SavePromotion stores the ledger if the stored record still describes a replica. In that case it
+// also flushes the images.
 func (l *Ledger) SavePromotion() error {
 	return l.update(func() bool { return l.promoted && l.State == running })
 }
@@ -373,14 +378,15 @@ func (l *Ledger) Flush() error {
 	return nil
 }
 
-// NeedsVerification reports whether either copy has ended uncleanly since the last complete comparison.
+// NeedsVerification reports whether either copy was shut down uncleanly since the last full
+// comparison.
 func (l *Ledger) NeedsVerification() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.Unverified
 }
 
-// Verified records that both copies were compared completely.
+// MarkVerified records that the two copies were compared in full.
 func (l *Ledger) Verified() error {
 	return l.update(func() (was bool) {
 		was, l.Unverified = l.Unverified, false

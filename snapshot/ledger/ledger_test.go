@@ -23,7 +23,7 @@ func must(t testing.TB, err error) {
 
 const testSize = 1 << 30
 
-// copyOf is a copy with one real image.
+// testCopy is a ledger with one real image file.
 type copyOf struct {
 	*Ledger
 	t    *testing.T
@@ -46,7 +46,7 @@ func (c *copyOf) file(name string) string { return filepath.Join(c.opts.Dir, nam
 func (c *copyOf) restart()                { c.Ledger = Open(c.opts) }
 func (c *copyOf) bind() Set               { return c.Bind(map[string]int64{"d": c.size})["d"] }
 
-// edit changes the image in place, and hides that as far as a user can.
+// edit modifies the image in place and restores its mtime, as a user could.
 func (c *copyOf) edit() {
 	before := statSeal(c.file("d"))
 	info, err := os.Stat(c.file("d"))
@@ -56,7 +56,7 @@ func (c *copyOf) edit() {
 	}
 }
 
-// connect returns how many bytes a resync compares, and why it compares everything.
+// connect returns how many bytes a resync would compare, and the reason for a full resync.
 func connect(t *testing.T, owner, replica *copyOf) (bytes int64, reason string) {
 	t.Helper()
 	work := owner.bind()
@@ -82,7 +82,7 @@ func renew(t *testing.T, owner, replica *copyOf) {
 	must(t, errors.Join(err, owner.Confirm(generation)))
 }
 
-// inSync returns a running owner that has one hot extent, and its replica.
+// inSync returns a running owner with one hot extent, its replica and its activity log.
 func inSync(t *testing.T) (owner, replica *copyOf, log *ActivityLog) {
 	owner, replica = newCopy(t), newCopy(t)
 	must(t, owner.BeginRun())

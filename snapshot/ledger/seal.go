@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Seal identifies an image file and its last modification.
+// Seal identifies an image file and its last modification, to detect changes made outside vmctl.
 type Seal struct {
-	File    string `msgpack:"file"`    // inode and birth time; empty: the file is missing
+	File    string `msgpack:"file"`    // inode and birth time; empty if the file is missing
 	Changed int64  `msgpack:"changed"` // ctime in nanoseconds, which no user can set
 }
 
@@ -23,7 +23,7 @@ func statSeal(path string) Seal {
 	return Seal{fmt.Sprintf("%d %d.%09d", info.Ino, info.Btime.Sec, info.Btime.Nsec), info.Ctime.Sec*1e9 + int64(info.Ctime.Nsec)}
 }
 
-// stat returns the seal of all files of a disk.
+// stat returns the combined seal of all files of a disk.
 func (l *Ledger) stat(disk string) Seal {
 	seal := l.opts.Stat(l.opts.Path(disk))
 	data, backing := l.opts.Others(disk)
@@ -31,7 +31,7 @@ func (l *Ledger) stat(disk string) Seal {
 		other := l.opts.Stat(path)
 		seal = Seal{seal.File + " " + other.File, max(seal.Changed, other.Changed)}
 	}
-	for _, path := range backing { // not by ctime, which changes when another guest gets access to it
+	for _, path := range backing { // uses mtime, since ctime changes when another guest is granted access
 		var info unix.Stat_t
 		_ = unix.Stat(path, &info) // a missing file differs from any other
 		seal.File += fmt.Sprintf(" %d %d", info.Ino, info.Mtim.Nano())
@@ -39,7 +39,7 @@ func (l *Ledger) stat(disk string) Seal {
 	return seal
 }
 
-// seal records the images as they are now. The caller holds mu.
+// seal marks the ledger idle and records the images' current change times. The caller holds mu.
 func (l *Ledger) seal() {
 	l.State = idle
 	for disk, e := range l.disks {
@@ -47,7 +47,7 @@ func (l *Ledger) seal() {
 	}
 }
 
-// Verify forgets the disks whose images were replaced, or modified while they were sealed.
+// CheckSeals drops the metadata of disks whose images were replaced, or modified while sealed.
 func (l *Ledger) Verify() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,11 +74,11 @@ func modified(disk string) string {
 	return fmt.Sprintf("the file of disk %s was modified outside of vmctl", disk)
 }
 
-// checkSinceBoot finds images that were modified after the crash that left them unsealed:
-// vmctl has not written to them in this boot.
+// checkSinceBoot finds images that were modified after the crash that left them unsealed. vmctl has
+// not written to them since the boot, so any newer change came from outside.
 func (l *Ledger) checkSinceBoot() {
 	booted := l.opts.Booted.UnixNano()
-	if l.Saved >= booted { // the clock has gone back, so change times say nothing
+	if l.Saved >= booted { // the clock was set back, so change times are meaningless
 		return
 	}
 	for disk := range l.disks {
@@ -89,8 +89,8 @@ func (l *Ledger) checkSinceBoot() {
 	}
 }
 
-// Reseal accepts the present file of a disk after vmctl has moved or grown it without changing
-// its content. Call Verify before that operation.
+// Reseal accepts the current file of a disk after vmctl has relocated or grown it without changing
+// its content. Call CheckSeals before that operation.
 func (l *Ledger) Reseal(disk string) error {
 	return l.update(func() bool {
 		e := l.disks[disk]

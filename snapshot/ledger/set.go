@@ -14,7 +14,7 @@ const ChunkSize = 64 << 10
 
 const (
 	regionChunks = 4096 // 256 MiB of a disk
-	// maxChunk bounds decoded sets to the largest disk, 1 PiB.
+	// maxChunk limits decoded sets to the largest disk size, 1 PiB.
 	maxChunk = 1 << 50 / ChunkSize
 )
 
@@ -94,7 +94,7 @@ func (s Set) Clone() (clone Set) {
 // Empty reports whether the set has no chunk.
 func (s Set) Empty() bool { return len(s.regions) == 0 }
 
-// Spans returns the byte ranges of the set in ascending order, cut off at size.
+// Spans returns the byte ranges of the set in ascending order, truncated at size.
 func (s Set) Spans(size int64) iter.Seq[Span] {
 	return func(yield func(Span) bool) {
 		for first, end := range s.runs {
@@ -178,7 +178,7 @@ func decodeSet(raw []byte) (s Set, err error) {
 	return s, nil
 }
 
-// Maps has a Set for each disk, by name.
+// Maps holds a Set for each disk, keyed by disk name.
 type Maps map[string]Set
 
 // Add adds a byte range of a disk.
@@ -197,7 +197,7 @@ func (m Maps) union(disk string, other Set) {
 // Encoded is the stored and transmitted form of Maps.
 type Encoded map[string][]byte
 
-// maxEncoded bounds one Encoded. A frame of 4 MiB holds all those of a message.
+// maxEncoded limits the size of one Encoded, so that all those in a message fit into a 4 MiB frame.
 const maxEncoded = 512 << 10
 
 func (m Maps) encode() Encoded {

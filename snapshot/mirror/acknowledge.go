@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// done says that everything up to a frame was applied, to the goroutine that
-// receives. If nothing more has come it is acknowledged at once: waking the
-// acknowledger takes longer.
+// markApplied records that all frames up to id were applied. The receiving goroutine calls it. If
+// no more input is buffered, it sends the ack itself, which is faster than waking ackLoop.
 func (s *session) done(id uint64) error {
 	s.applied.Store(id)
 	if ahead, ok := s.stream.(interface{ Buffered() int }); ok && ahead.Buffered() == 0 {
@@ -25,7 +24,8 @@ func (s *session) wakeTeller() {
 	}
 }
 
-// tell acknowledges what was applied, if that is news, or anyway.
+// sendAck acknowledges the applied frames. It sends nothing if they are already acknowledged,
+// unless force is set.
 func (s *session) tell(anyway bool) error {
 	s.telling.Lock()
 	defer s.telling.Unlock()
@@ -40,12 +40,13 @@ func (s *session) tell(anyway bool) error {
 	return nil
 }
 
-// repeatEvery is how often a sync that takes long is told from a peer that is gone.
+// keepaliveInterval is how often the last ack is repeated during a slow sync, so that the owner
+// does not consider the peer dead.
 const repeatEvery = 200 * time.Millisecond
 
-// acknowledge tells the owner how far it is; while one is being sent, more come
-// together. While frames wait for a sync it repeats itself: the owner bounds that
-// otherwise than silence.
+// ackLoop sends acks to the owner. Frames that are applied during a send share the next ack. While
+// frames wait for a sync, ackLoop repeats the last ack, so that the owner applies MaxStall rather
+// than AckTimeout.
 func (s *session) acknowledge(ctx context.Context) error {
 	repeat := time.NewTicker(repeatEvery)
 	defer repeat.Stop()

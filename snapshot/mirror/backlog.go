@@ -10,12 +10,11 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// While an older content is held, what a write overwrites has to be durable in the
-// log before the write. That is waited for once for all writes that have come
-// meanwhile: the receiving goroutine puts them into a backlog, and another applies
-// it, batch by batch.
+// During a hold, the data that a write overwrites must be durable in the hold log before the write
+// is applied. To share one sync among many writes, the receiving goroutine queues the writes in a
+// backlog, and another goroutine applies them in batches.
 
-// change is a Write or Zero on its way into a disk.
+// change is a received Write or Zero that has not been applied yet.
 type change struct {
 	id          uint64
 	disk        *undo.Disk
@@ -32,7 +31,7 @@ func (c change) apply() error {
 	return err
 }
 
-// mostBacklog bounds the bytes of data in a backlog.
+// maxBacklogBytes limits the write data queued in a backlog.
 const mostBacklog = 8 << 20
 
 type backlog struct {
@@ -40,7 +39,7 @@ type backlog struct {
 	changes []change
 	bytes   int
 	busy    bool          // a batch is being applied
-	moved   chan struct{} // closed and made anew when one of the above changes
+	moved   chan struct{} // closed and replaced when a field above changes
 }
 
 func (b *backlog) init() { b.moved = make(chan struct{}) }
@@ -50,7 +49,7 @@ func (b *backlog) broadcast() {
 	b.moved = make(chan struct{})
 }
 
-// await returns, with the lock held, when test is true.
+// await waits until cond is true. On success it returns with b.mu held.
 func (b *backlog) await(ctx context.Context, test func() bool) error {
 	b.mu.Lock()
 	for !test() {
@@ -66,7 +65,8 @@ func (b *backlog) await(ctx context.Context, test func() bool) error {
 	return nil
 }
 
-// add puts a change in, whose data is the caller's again afterwards.
+// add queues a change, waiting while the backlog is full. It copies the data, so the caller may
+// reuse the buffer.
 func (b *backlog) add(ctx context.Context, c change) error {
 	if err := b.await(ctx, func() bool { return b.bytes < mostBacklog }); err != nil {
 		return err
@@ -78,7 +78,7 @@ func (b *backlog) add(ctx context.Context, c change) error {
 	return nil
 }
 
-// drained returns when everything in it was applied.
+// waitDrained waits until all queued changes have been applied.
 func (b *backlog) drained(ctx context.Context) error {
 	if err := b.await(ctx, func() bool { return len(b.changes) == 0 && !b.busy }); err != nil {
 		return err
@@ -87,7 +87,8 @@ func (b *backlog) drained(ctx context.Context) error {
 	return nil
 }
 
-// take takes all there is, once there is something; done is called after it.
+// take waits until the backlog is not empty, then removes and returns all changes. The caller calls
+// done after applying them.
 func (b *backlog) take(ctx context.Context) ([]change, error) {
 	if err := b.await(ctx, func() bool { return len(b.changes) > 0 }); err != nil {
 		return nil, err
@@ -106,7 +107,7 @@ func (b *backlog) done() {
 	b.broadcast()
 }
 
-// change applies a change, or leaves it to applyHeld.
+// submitChange applies a change, or queues it for applyBacklog if it must wait for a log sync.
 func (s *session) change(ctx context.Context, c change) error {
 	if s.r.logsDurably() {
 		if err := s.held.add(ctx, c); err != nil {
@@ -125,12 +126,12 @@ func (s *session) change(ctx context.Context, c change) error {
 	return s.done(c.id)
 }
 
-// applyHeld applies what is in the backlog.
+// applyBacklog applies queued changes until the session ends.
 func (s *session) applyHeld(ctx context.Context) error {
 	for {
 		batch, err := s.held.take(ctx)
 		if err != nil {
-			return nil // the session ends
+			return nil // the session is ending
 		}
 		if err := s.applyBatch(batch); err != nil {
 			return err
@@ -147,7 +148,7 @@ func (s *session) applyBatch(batch []change) error {
 	}
 	for _, c := range batch {
 		err := s.r.apply(s.generation, c.apply)
-		if err != nil && !errors.Is(err, errStopped) && s.r.isHolding() { // a full disk, for example
+		if err != nil && !errors.Is(err, errStopped) && s.r.isHolding() { // for example, a full disk
 			if err := s.r.giveUp(s.generation, err); err != nil {
 				return err
 			}
@@ -162,7 +163,7 @@ func (s *session) applyBatch(batch []change) error {
 	return nil
 }
 
-// disksOf are the disks of a batch.
+// disksOf returns the distinct disks that a batch writes to.
 func disksOf(batch []change) (disks []*undo.Disk) {
 	for _, c := range batch {
 		if !slices.Contains(disks, c.disk) {

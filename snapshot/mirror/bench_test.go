@@ -13,8 +13,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// BenchmarkMirrorWrite is one write through everything but QEMU and TLS: NBD on
-// a unix socket, a loopback stream, undo log and image, and the way back.
+// BenchmarkMirrorWrite measures the round trip of a write without QEMU and TLS: NBD over a Unix
+// socket, a loopback stream, the undo log and the image.
 func BenchmarkMirrorWrite(b *testing.B) {
 	for _, size := range []int{4 << 10, 1 << 20} {
 		for _, depth := range []int{1, 16} {
@@ -61,13 +61,13 @@ func benchmarkWrite(b *testing.B, size, depth int) {
 	}
 }
 
-// pipeline writes b.N times with so many requests under way.
+// pipeline sends b.N writes with up to depth requests in flight.
 func pipeline(b *testing.B, conn net.Conn, size, depth, disk int) {
 	room := make(chan struct{}, depth)
 	go func() {
 		raw := make([]byte, 28+size)
 		binary.BigEndian.PutUint32(raw, 0x25609513)
-		raw[7] = 1 // write
+		raw[7] = 1 // NBD_CMD_WRITE
 		for n := range b.N {
 			room <- struct{}{}
 			binary.BigEndian.PutUint64(raw[16:], uint64(n*size%disk))
@@ -88,7 +88,7 @@ func pipeline(b *testing.B, conn net.Conn, size, depth, disk int) {
 	}
 }
 
-// openExport does the old, short handshake.
+// openExport performs the short NBD handshake with NBD_OPT_EXPORT_NAME.
 func openExport(b *testing.B, conn net.Conn, name string) {
 	_, err := io.ReadFull(conn, make([]byte, 18))
 	must(b, err)

@@ -7,33 +7,33 @@ import (
 )
 
 const (
-	// workers is how many batches are examined at once: it hides the round trip
-	// and bounds what lies in the stream before a guest's write to 4 MiB.
+	// resyncWorkers is the number of batches compared concurrently. It hides the round trip, and
+	// limits the resync data queued ahead of a guest write to 4 MiB.
 	workers = 4
-	// mergeAbove is how many spans a batch records before it joins them.
+	// mergeThreshold is the number of touched spans that a batch records before merging them.
 	mergeAbove = 512
-	// sourceRetry is the pause after a failed read of the live disk.
+	// sourceRetryDelay is the pause after a failed read of the live disk.
 	sourceRetry = 200 * time.Millisecond
 )
 
-// batch is a range being examined.
+// batch is a disk range that is being compared with the replica.
 type batch struct {
 	disk    int
 	off     int64
 	length  int64
-	touched []span // forwarded since the examination began
+	touched []span // ranges forwarded since the comparison began
 }
 
-// hashCall waits for the sums of a batch.
+// peerRequest is an outstanding HashRequest or HoleRequest.
 type hashCall struct {
 	since  time.Time
 	chunks int
 	sums   []undo.Sum
-	holes  []int64 // the answer to a HoleRequest, which has no chunks
+	holes  []int64 // reply to a HoleRequest, for which chunks is 0
 	done   chan struct{}
 }
 
-// touch records that a range is being forwarded; r.mu is held.
+// touch records a forwarded write in every batch that it overlaps. r.mu must be held.
 func (l *link) touch(disk int, off, length int64) {
 	touchIn(l.batches, disk, off, length)
 	touchIn(l.watched, disk, off, length)
@@ -61,7 +61,7 @@ func (l *link) wakeWorkers() {
 	}
 }
 
-// compare is a worker: it examines batches until the link ends.
+// resyncWorker compares batches until the link ends.
 func (l *link) compare(sources *sources) {
 	buf := make([]byte, batchSize)
 	for l.ctx.Err() == nil {
@@ -88,8 +88,8 @@ func (l *link) compare(sources *sources) {
 	}
 }
 
-// begin takes a batch; from now on what is forwarded into it is recorded. If there
-// is none now, wait says when to look again; 0: when woken.
+// beginBatch takes the next batch and starts recording the writes forwarded into it. If no batch is
+// available, wait is the time until the next attempt, or 0 to wait for a wakeup.
 func (l *link) begin() (b *batch, wait time.Duration) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
@@ -97,7 +97,7 @@ func (l *link) begin() (b *batch, wait time.Duration) {
 	if wait := l.allowed.Sub(now); wait > 0 {
 		return nil, wait
 	}
-	if l.distrusted { // to be outdated before it is repaired
+	if l.distrusted { // the replica must be outdated before it is repaired
 		return nil, 0
 	}
 	disk, off, length, ok := l.r.work.take()
@@ -112,7 +112,7 @@ func (l *link) begin() (b *batch, wait time.Duration) {
 	return b, 0
 }
 
-// rest is what a worker does without a batch.
+// waitForWork blocks until the worker is woken, the link ends, or a nonzero wait has elapsed.
 func (l *link) rest(wait time.Duration) {
 	var due <-chan time.Time
 	if wait > 0 {
@@ -127,15 +127,14 @@ func (l *link) rest(wait time.Duration) {
 	}
 }
 
-// burst is how much later than allowed batches may begin without being held back
-// the more for it later.
+// rateBurst is how much unused time the rate limiter credits to later batches.
 const burst = 50 * time.Millisecond
 
-// maxYield bounds how long a resync or a verification yields to the guest at a time.
+// maxYield limits a single pause that a resync or verification makes for guest writes.
 const maxYield = 250 * time.Millisecond
 
-// finish ends the examination; a batch that failed goes back into the work. If a write of the
-// guest is waiting, all workers pause for as long as the batch took.
+// finishBatch ends the comparison of a batch, and requeues the batch if it failed. If a guest write
+// is waiting, all workers pause for as long as the batch took, up to maxYield.
 func (l *link) finish(b *batch, err error, took time.Duration) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
@@ -153,7 +152,7 @@ func (l *link) finish(b *batch, err error, took time.Duration) {
 	}
 }
 
-// examined are the batches of a disk under examination; r.mu is held.
+// activeSpans returns the ranges of a disk that are being compared. r.mu must be held.
 func (l *link) examined(disk int) (all []span) {
 	for b := range l.batches {
 		if b.disk == disk {
@@ -163,8 +162,8 @@ func (l *link) examined(disk int) (all []span) {
 	return all
 }
 
-// examine compares one batch with the peer's and sends what differs. It returns
-// when the peer has it.
+// resyncBatch compares one batch with the replica and sends the chunks that differ. It returns once
+// the peer has acknowledged them.
 func (l *link) examine(b *batch, buf []byte, sources *sources) error {
 	call := l.request(b)
 	if err := sources.read(l.ctx, b.disk, buf, b.off); err != nil {
@@ -183,12 +182,12 @@ func (l *link) examine(b *batch, buf []byte, sources *sources) error {
 	select {
 	case <-last.done:
 		return nil
-	case <-l.ctx.Done(): // the sender may still read buf, which is not used again
+	case <-l.ctx.Done(): // sendLoop may still read buf, which is not reused
 		return l.ctx.Err()
 	}
 }
 
-// request asks the peer for the sums of a batch.
+// requestHashes asks the peer for the hashes of a batch.
 func (l *link) request(b *batch) *hashCall {
 	call := &hashCall{
 		since: time.Now(), done: make(chan struct{}),
@@ -202,8 +201,8 @@ func (l *link) request(b *batch) *hashCall {
 	return call
 }
 
-// forget waits for the answer to a request that is of no use any more: an
-// answer without a request would be taken for a broken peer.
+// discardReply waits for the reply to a request that is no longer needed. The request must stay
+// registered, because an unmatched reply is a protocol error.
 func (l *link) forget(call *hashCall) {
 	select {
 	case <-call.done:
@@ -211,13 +210,13 @@ func (l *link) forget(call *hashCall) {
 	}
 }
 
-// run is a part of a batch that differs, all zeroes or not.
+// diffRun is a run of adjacent differing chunks, either all zero or all containing data.
 type run struct {
 	span // relative to the batch
 	zero bool
 }
 
-// differing lists the chunks whose sums differ, neighbours joined.
+// differingRuns returns the chunks of buf whose hashes differ from the peer's, merged into runs.
 func differing(buf []byte, call *hashCall) []run {
 	var runs []run
 	for i := range call.chunks {
@@ -237,8 +236,8 @@ func differing(buf []byte, call *hashCall) []run {
 	return runs
 }
 
-// sendDiffering puts the runs into the stream, without what was forwarded since
-// they were read. It returns the last frame's wait, nil if there was none.
+// sendDiffering queues the runs, except for ranges that were forwarded since the runs were read. It
+// returns the pending ack of the last frame, or nil if it queued nothing.
 func (l *link) sendDiffering(b *batch, buf []byte, runs []run) *pending {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()

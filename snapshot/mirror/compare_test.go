@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// Guests write while the compare reads slowly, links are cut and come back: in
-// the end, and at every marker, replica and disk are equal. Time is the bubble's:
-// a slow machine loses no link.
+// The replica ends up equal to the disk even though the guest writes during a slow resync and links
+// are cut and reattached. The test runs on synctest's fake clock, so a slow machine cannot time out
+// a link.
 func TestReplicaEqualsTheDiskWhateverHappens(t *testing.T) {
 	for seed := range seeds() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -23,7 +23,8 @@ func TestReplicaEqualsTheDiskWhateverHappens(t *testing.T) {
 	}
 }
 
-// seeds are of how many lives; the race detector sees some, make sim-long lives all.
+// seeds returns the number of random scenarios to run. The race detector runs a few, and make
+// sim-long runs all.
 func seeds() uint64 {
 	if underRace {
 		return 3
@@ -40,7 +41,7 @@ func whateverHappens(t *testing.T, seed uint64) {
 	}
 	for range 3 {
 		c := g.attach()
-		g.guests(random, size, 60) // four at once, while the compare runs
+		g.guests(random, size, 60) // four writers, during the resync
 		if random.IntN(2) == 0 {
 			g.waitInSync(t)
 			must(t, g.same())
@@ -61,8 +62,8 @@ func whateverHappens(t *testing.T, seed uint64) {
 	g.stop()
 }
 
-// waitInSync attaches again whenever the link was lost, and not before: a link ends the
-// one before it, also one that has not begun yet because the machine is slow.
+// waitInSync waits for the InSync phase, and reattaches only after the last link has ended.
+// Attaching earlier would replace a link that is merely slow to start.
 func (g *rig) waitInSync(t *testing.T) {
 	t.Helper()
 	eventually(t, "in sync", func() bool {
@@ -77,8 +78,8 @@ func (g *rig) waitInSync(t *testing.T) {
 	})
 }
 
-// guests lets four writers write, each in its own stripes of 1 KiB so that none
-// writes over another's unfinished write, which no guest does either.
+// runWriters runs four concurrent writers. Each uses its own 1 KiB stripes, because a real guest
+// does not overlap its in-flight writes either.
 func (g *rig) guests(random *rand.Rand, size, writes int) {
 	var all sync.WaitGroup
 	for guest := range 4 {
@@ -87,7 +88,7 @@ func (g *rig) guests(random *rand.Rand, size, writes int) {
 			for range writes {
 				stripe := mine.IntN(size/1024/4)*4 + guest
 				if mine.IntN(2) == 0 {
-					stripe = 4*mine.IntN(8) + guest // a hot place
+					stripe = 4*mine.IntN(8) + guest // a hot spot
 				}
 				off := stripe * 1024
 				p := bytes.Repeat([]byte{byte(mine.Uint32())}, 1+mine.IntN(min(1024, size-off)))
@@ -121,7 +122,7 @@ func TestSpans(t *testing.T) {
 	}
 }
 
-// A batch remembers what was forwarded into it exactly, also when it is much.
+// A batch records the forwarded ranges exactly, even when it has to merge them.
 func TestTouchedIsExact(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	b := &batch{disk: 1, off: batchSize, length: batchSize}
@@ -152,7 +153,7 @@ func TestTouchedIsExact(t *testing.T) {
 func TestWork(t *testing.T) {
 	w := newWork([]Disk{{Size: batchSize*70 + 1}, {Size: 5}})
 	must(t, w.addAll())
-	if added, err := w.add(0, batchSize-1, 2); added != 0 || err != nil { // there already
+	if added, err := w.add(0, batchSize-1, 2); added != 0 || err != nil { // already dirty
 		t.Fatalf("%d bytes added twice, %v", added, err)
 	}
 	var bytes int64
@@ -174,7 +175,7 @@ func TestWork(t *testing.T) {
 	if disk != 0 || off != batchSize-chunkSize || length != chunkSize || !ok {
 		t.Fatalf("took %d %d %d", disk, off, length)
 	}
-	// Put in again while it is examined: it is left to do.
+	// A chunk that is queued again during its comparison stays dirty.
 	if added, _ := w.add(0, off, 1); added != 0 || w.todo != 2 {
 		t.Fatalf("%d bytes added, %d to do", added, w.todo)
 	}
@@ -182,7 +183,7 @@ func TestWork(t *testing.T) {
 	if w.todo != 2 || w.left != 2*chunkSize {
 		t.Fatalf("%d to do, %d bytes left", w.todo, w.left)
 	}
-	// Examined twice at once: the second one still counts.
+	// A chunk in two active batches stays dirty until the second batch is done.
 	_, _, _, _ = w.take()
 	w.done(disk, off, length, []span{{off, off + length}})
 	if w.left != 2*chunkSize {

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// decodeWrite reads a Write whose Data lies inside body, without copying it: it
-// is the one message whose size matters.
+// decodeWrite decodes a Write without copying: the returned Data aliases body. Write is the only
+// message large enough for a copy to matter.
 func decodeWrite(body []byte) (Write, error) {
 	r := reader{rest: body}
 	if n := r.arrayLength(); n != 4 && !r.failed {
@@ -20,7 +20,7 @@ func decodeWrite(body []byte) (Write, error) {
 	return Write{Disk: uint32(disk), ID: id, Offset: int64(offset), Data: data}, nil
 }
 
-// reader takes msgpack values off a buffer.
+// msgpackReader consumes msgpack values from a buffer. Any error sets failed.
 type reader struct {
 	rest   []byte
 	failed bool
@@ -61,7 +61,7 @@ func (r *reader) arrayLength() int {
 	return 0
 }
 
-// unsigned takes any integer that is not negative.
+// unsigned reads a non-negative integer in any msgpack encoding.
 func (r *reader) unsigned() uint64 {
 	c := r.code()
 	switch {

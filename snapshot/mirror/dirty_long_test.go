@@ -22,11 +22,11 @@ func TestOnlyWhatWasWrittenIsSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 40<<20 + 77
 		g := degraded(t, size, nil)
-		must(t, g.write(0, bytes.Repeat([]byte{1}, 3*chunkSize), 20<<20+1)) // in four chunks
+		must(t, g.write(0, bytes.Repeat([]byte{1}, 3*chunkSize), 20<<20+1)) // spans four chunks
 		must(t, g.write(1, []byte("end"), size-3))
 		g.live[1].set(make([]byte, 9), 9)
 		must(t, (&device{g.owner, 1}).Discard(9, 9, true))
-		g.live[1].set(make([]byte, 5), 1<<20) // what QEMU's drivers made of a TRIM
+		g.live[1].set(make([]byte, 5), 1<<20) // the result of the TRIM in QEMU's drivers
 		must(t, (&device{g.owner, 1}).Discard(1<<20, 5, false))
 		g.attach()
 		s := settled(g, InSync)
@@ -39,7 +39,7 @@ func TestOnlyWhatWasWrittenIsSent(t *testing.T) {
 	})
 }
 
-// Each of these means that the owner knows nothing of what the peer has.
+// Each event leaves the replica's content unknown to the owner, and forces a full resync.
 func TestEverythingIsCompared(t *testing.T) {
 	for name, change := range map[string]func(g *rig){
 		"another replica":              func(g *rig) { must(g.t, g.identity.Renew()) },
@@ -61,7 +61,7 @@ func TestEverythingIsCompared(t *testing.T) {
 			})
 		})
 	}
-	t.Run("the same replica", func(t *testing.T) { // or the above shows nothing
+	t.Run("the same replica", func(t *testing.T) { // control case
 		synctest.Test(t, func(t *testing.T) {
 			g := degraded(t, 4<<20, nil)
 			must(t, g.receiver.Close())
@@ -75,7 +75,7 @@ func TestEverythingIsCompared(t *testing.T) {
 	})
 }
 
-// otherFile puts a copy in a file's place.
+// replaceWithCopy replaces a file by a copy with a new inode.
 func otherFile(t testing.TB, path string) {
 	t.Helper()
 	content, err := os.ReadFile(path)
@@ -84,7 +84,7 @@ func otherFile(t testing.TB, path string) {
 	must(t, os.Rename(path+".copy", path))
 }
 
-// The agent is killed while degraded, and its successor knows what was written.
+// After the agent is killed while degraded, its successor resyncs only the written chunks.
 func TestKilledWhileDegraded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := degraded(t, 20<<20, mapped(t.TempDir()))
@@ -103,7 +103,7 @@ func TestKilledWhileDegraded(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 		must(t, g.same())
-		g.owner.connected(1)() // not expected
+		g.owner.connected(1)() // an unexpected connection
 		if s := settled(g, InSync); !s.Full {
 			t.Errorf("after another connection: %+v", s)
 		}
@@ -111,7 +111,7 @@ func TestKilledWhileDegraded(t *testing.T) {
 	})
 }
 
-// What an earlier process left is not used in any of these cases.
+// A previous agent's dirty map is ignored in each of these cases.
 func TestMapThatIsNotUsed(t *testing.T) {
 	for name, spoil := range map[string]func(t *testing.T, g *rig){
 		"not adopted":     func(t *testing.T, g *rig) { g.opts.Map.Load = false },
@@ -143,9 +143,9 @@ func TestMapThatIsNotUsed(t *testing.T) {
 	}
 }
 
-// Links are cut, agents of both sides killed and replicas exchanged while guests
-// write; QEMU sends again what got no answer. In the end the replica is equal,
-// and a resync was of a part wherever it could be.
+// Links are cut, agents on both hosts are killed and replicas change identity while the guest
+// writes and QEMU resends unanswered writes. The replica ends up equal to the disk, and resyncs are
+// partial where possible.
 func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
 	var all atomic.Int32
 	for seed := range seeds() {
@@ -154,8 +154,8 @@ func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 7))
 			size := 3<<20 + random.IntN(100_000)
 			dir := t.TempDir()
-			// Nobody is silent here: no link is to be lost because others have the processor,
-			// and 0.2 s were seen. But who has lost it waits so long.
+			// No peer goes silent here, so the timeout must exceed scheduling delays, which can
+			// reach 0.2 s. It must also stay short, because a write without a link waits that long.
 			g := newRig(t, size, func(o *Options) { o.AckDeadline = 300 * time.Millisecond; mapped(dir)(o) })
 			g.opts.Map.Load = true
 			partial := 0
@@ -184,12 +184,12 @@ func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
 					g.owner.connected(0)()
 					g.owner.connected(1)()
 				}
-				if random.IntN(6) == 0 { // a power cut of the peer
+				if random.IntN(6) == 0 { // the peer loses power
 					g.receiver.Stop()
 					g.wake()
 					g.openIdentity(fmt.Sprint(random.Uint64()))
 					g.spoil("d0", random.Int64N(int64(size)))
-					<-g.last.over // until the owner has heard of it, the replica counts for him
+					<-g.last.over // the owner considers the replica in sync until the link ends
 				}
 				writers.Wait()
 			}
@@ -206,7 +206,7 @@ func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
 	})
 }
 
-// persist writes as QEMU does for a guest whose agent may be killed.
+// writeWithResend writes like QEMU, which resends a write when the agent is killed.
 func (g *rig) persist(random *rand.Rand, size, guest, writes int) {
 	for range writes {
 		off := int64((random.IntN(size/1024/4)*4 + guest) * 1024)

@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// degraded is a rig whose replica was complete until its link was cut, and is
-// outdated now.
+// newDegradedRig returns a rig whose replica was in sync until its link was cut, and is now
+// outdated.
 func degraded(t *testing.T, size int, change func(*Options)) *rig {
 	t.Helper()
 	g := newRig(t, size, change)
@@ -30,7 +30,7 @@ func mapped(dir string) func(*Options) {
 	return func(o *Options) { o.Map = MapOptions{Path: filepath.Join(dir, "map"), Instance: "boot qemu"} }
 }
 
-// A compare of everything that is cut off goes on where it was.
+// An interrupted full resync resumes where it stopped.
 func TestCompareGoesOnAfterACut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 20<<20, func(o *Options) { o.Rate = func() int64 { return 10 << 20 } })
@@ -51,7 +51,8 @@ func TestCompareGoesOnAfterACut(t *testing.T) {
 	})
 }
 
-// A link is back before the workers of the one before have let go of their chunks.
+// The resync completes even if a new link is attached before the old link's workers have requeued
+// their batches.
 func TestLinkThatIsBackTooSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
@@ -72,14 +73,14 @@ func TestLinkThatIsBackTooSoon(t *testing.T) {
 	})
 }
 
-// wake makes a stream possible.
+// beginWrites prepares the replica's identity for a stream.
 func (g *rig) wake() {
 	g.t.Helper()
 	_, err := g.identity.Wake()
 	must(g.t, err)
 }
 
-// The owner learned the identity before it sent its Hello; it may have changed.
+// The replica rejects a stream if its identity changed after the owner learned it.
 func TestReplicaThatChangesBeforeTheHello(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := degraded(t, 1<<20, nil)
@@ -96,7 +97,7 @@ func TestReplicaThatChangesBeforeTheHello(t *testing.T) {
 	})
 }
 
-// Hello, one version back and forth.
+// Hello is compatible with the previous release in both directions.
 func TestHelloOneVersionBack(t *testing.T) {
 	type before struct {
 		Guest string
@@ -118,10 +119,10 @@ func TestHelloOneVersionBack(t *testing.T) {
 	}
 }
 
-// A block that is damaged stands for chunks that are all dirty.
+// All chunks of a corrupt dirty map block are treated as dirty.
 func TestDamagedBlockOfAMap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const size = 300 << 20 // two blocks a disk
+		const size = 300 << 20 // two blocks per disk
 		m := MapOptions{Path: filepath.Join(t.TempDir(), "map"), Instance: "i"}
 		disks := []Disk{{Name: "a", Size: size}, {Name: "b", Size: size}}
 		made, _, _, err := openMap(m, "g", 1, disks)
@@ -132,7 +133,7 @@ func TestDamagedBlockOfAMap(t *testing.T) {
 		must(t, w.file.keep(1, w.disks[1].dirty, 0, len(w.disks[1].dirty)))
 		_, err = w.add(1, 299<<20, 1)
 		must(t, err)
-		flip(t, m.Path, blockSize*2+77) // the second block of a
+		flip(t, m.Path, blockSize*2+77) // the second block of disk a
 		m.Load = true
 		_, words, _, err := openMap(m, "g", 1, disks)
 		must(t, err)
@@ -153,8 +154,8 @@ func TestDamagedBlockOfAMap(t *testing.T) {
 	})
 }
 
-// A map that cannot be written is taken away, and one that cannot be taken away
-// either holds the write.
+// A dirty map that cannot be written is removed. If it cannot be removed either, the guest write
+// blocks.
 func TestMapThatCannotBeWritten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := degraded(t, 1<<20, mapped(t.TempDir()))

@@ -13,44 +13,47 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MapOptions say where the dirty map of a guest is kept.
+// DirtyMapOptions configure a guest's dirty map, the file that preserves the resync bitmap across
+// agent restarts.
 type MapOptions struct {
-	// Path of the file, best on a tmpfs. Empty: the map dies with the process.
+	// Path is the map file, preferably on a tmpfs. If it is empty, the bitmap is kept only in
+	// memory.
 	Path string
-	// Instance names the boot of this host and the QEMU whose mirrors fill the map:
-	// a map of another one is never used.
+	// Instance identifies the host boot and the QEMU process whose mirrors fill the map. A map from
+	// another instance is never used.
 	Instance string
-	// Load uses the map of an earlier process, if it is whole and of this guest,
-	// epoch, instance and disks. Only for a QEMU whose mirrors run since then.
+	// Load reuses the map of a previous agent if it is intact and matches the guest, epoch,
+	// instance and disks. Set it only if QEMU's mirrors have been running ever since.
 	Load bool
 }
 
-// The file has blocks that are written whole: a header, then the bits of each
-// disk. Each has its checksum; a block of bits whose checksum is wrong counts as
-// all dirty, a header whose is wrong as no map at all.
+// The file consists of blocks that are always written in full: a header, then the bitmap of each
+// disk. Every block has a checksum. A bitmap block with a bad checksum is treated as all dirty, and
+// a bad header invalidates the map.
 const (
 	blockSize  = 512
 	blockWords = (blockSize - 8) / 8 // 4032 chunks, 252 MiB of a disk
 	mapMagic   = "vmdirty1"
-	mostID     = 64 // bytes of a replica's identity
+	mostID     = 64 // longest replica identity, in bytes
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// dirtyMap is the file. A nil one keeps nothing. Guarded by Replicator.mu.
+// dirtyMap is the file copy of the resync bitmap. A nil dirtyMap stores nothing. It is guarded by
+// Replicator.mu.
 type dirtyMap struct {
 	file   *os.File
 	path   string
 	digest [sha256.Size]byte
 	base   []int64 // first block of each disk
 	blocks int64
-	dead   bool // it is no map any more: not to be used by anybody
-	paused bool // it has no header until resume
+	dead   bool // the file must not be used any more
+	paused bool // the header is erased until resume
 }
 
-// openMap opens the map of a guest. With load it returns what an earlier process
-// left, the words of each disk and the replica they are about; words are nil when
-// there is nothing to go by, and the file then says that everything is dirty.
+// openDirtyMap opens the dirty map of a guest. With o.Load it returns the bitmap words that a
+// previous agent left for each disk, and the identity of the replica they apply to. If there is no
+// usable map, words is nil and the new file marks everything dirty.
 func openMap(o MapOptions, guest string, epoch uint64, disks []Disk) (_ *dirtyMap, words [][]uint64, replica []byte, err error) {
 	if o.Path == "" {
 		return nil, nil, nil, nil
@@ -69,7 +72,7 @@ func openMap(o MapOptions, guest string, epoch uint64, disks []Disk) (_ *dirtyMa
 			return m, words, replica, nil
 		}
 	}
-	// Whatever fails from here on: the file of an earlier process must not stay.
+	// The previous agent's file must be gone even if a later step fails.
 	if err := os.Remove(o.Path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, nil, fmt.Errorf("remove an old dirty map: %w", err)
 	}
@@ -79,7 +82,7 @@ func openMap(o MapOptions, guest string, epoch uint64, disks []Disk) (_ *dirtyMa
 	return m, nil, nil, nil
 }
 
-// load reads the map; nil if it cannot be used.
+// load reads the map. It returns nil if the map is unusable.
 func (m *dirtyMap) load(disks []Disk) (words [][]uint64, replica []byte) {
 	file, err := os.OpenFile(m.path, os.O_RDWR, 0)
 	if err != nil {
@@ -116,7 +119,7 @@ func (m *dirtyMap) create(disks []Disk) (err error) {
 	if m.file, err = os.OpenFile(m.path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
 		return err
 	}
-	// Room for all of it now, so that there is never none later.
+	// Preallocate the file so that later writes cannot run out of space.
 	if err := unix.Fallocate(int(m.file.Fd()), 0, 0, m.blocks*blockSize); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}
@@ -132,8 +135,8 @@ func (m *dirtyMap) create(disks []Disk) (err error) {
 	return m.writeHeader(nil)
 }
 
-// keep writes words [from, to) of a disk. When that fails there is no map for the
-// next process any more; an error means that there is one, and it lacks these.
+// store writes words [from, to) of a disk's bitmap. If the write fails, store invalidates the map
+// so that the next agent cannot load it. An error means that an incomplete map remains loadable.
 func (m *dirtyMap) keep(disk int, dirty []uint64, from, to int) error {
 	if m == nil {
 		return nil
@@ -147,7 +150,7 @@ func (m *dirtyMap) keep(disk int, dirty []uint64, from, to int) error {
 	return nil
 }
 
-// about says which replica the map is about from now on.
+// setReplica records the identity of the replica that the map applies to.
 func (m *dirtyMap) about(replica []byte) error {
 	if m == nil || m.dead || m.paused {
 		return nil
@@ -158,7 +161,7 @@ func (m *dirtyMap) about(replica []byte) error {
 	return nil
 }
 
-// suspend keeps the next process from loading the map, while writes go past the mirrors.
+// suspend prevents the next agent from loading the map while writes bypass the mirrors.
 func (m *dirtyMap) suspend() error {
 	if m == nil {
 		return nil
@@ -172,7 +175,7 @@ func (m *dirtyMap) suspend() error {
 	return m.kill()
 }
 
-// resume writes the whole map, and makes it loadable again.
+// resume rewrites the whole map and makes it loadable again.
 func (m *dirtyMap) resume(w *work, replica []byte) error {
 	if m == nil {
 		return nil
@@ -201,10 +204,10 @@ func (m *dirtyMap) write(disk int, dirty []uint64, from, to int) error {
 	return nil
 }
 
-// errStays means that a map which lacks something could not be taken away.
+// errStaleDirtyMap means that an incomplete map could be neither erased nor removed.
 var errStays = errors.New("an incomplete dirty map cannot be taken away")
 
-// kill makes the map unusable for a process after this one.
+// invalidate makes the map unusable for the next agent.
 func (m *dirtyMap) kill() error {
 	m.dead = true
 	if m.file == nil {
@@ -221,7 +224,7 @@ func (m *dirtyMap) kill() error {
 	return nil
 }
 
-// stays says that there is a map that lacks something.
+// isStale reports whether an incomplete map remains loadable because invalidate failed.
 func (m *dirtyMap) stays() bool { return m != nil && m.dead && m.file != nil }
 
 func (m *dirtyMap) close() {
@@ -258,7 +261,7 @@ func (m *dirtyMap) parseHeader(raw []byte) (replica []byte, ok bool) {
 	return bytes.Clone(rest[1 : 1+rest[0]]), true
 }
 
-// seal puts the checksum of a block, and its place, in front of it.
+// putChecksum writes the checksum and the block number at the start of a block.
 func seal(raw []byte, block int64) {
 	binary.LittleEndian.PutUint32(raw[4:], uint32(block))
 	binary.LittleEndian.PutUint32(raw, crc32.Checksum(raw[4:], castagnoli))

@@ -1,116 +1,106 @@
-// Package mirror carries the writes of a running guest to its replica.
+// Package mirror replicates the disk writes of a running guest synchronously to its replica.
 //
-// On the owner, QEMU mirrors every disk (write-blocking) into a Replicator, an
-// NBD server with one export per disk, which sends the writes in order over one
-// Stream to the peer. There a Receiver applies them to undo.Disks and
-// acknowledges. Markers travel in the same order and cut all disks of the guest
-// at one point.
+// On the owner, QEMU mirrors every disk in write-blocking mode into a Replicator. The Replicator is
+// an NBD server with one export per disk, and sends the writes in order over one Stream to the
+// peer. On the peer, a Receiver applies the writes to undo.Disks and acknowledges them. Markers
+// travel in the same stream, so a marker names the same point in time on all disks of the guest.
 //
-// It knows disks by name, frames and marker numbers. It must not know QMP,
-// checkpoints, leases, or how the peer was found; whether a replica counts is
-// decided outside, through the Degrade and InSync callbacks.
+// The package deals in disk names, frames and marker numbers. It must not depend on QMP,
+// checkpoints, leases or peer discovery. The caller decides whether a replica is eligible for
+// failover, through the Degrade and InSync callbacks.
 //
-// # Invariants of the owner's side
+// # Invariants on the owner
 //
-//   - A guest's write is acknowledged when the peer has applied it, or when the
-//     replica is durably outdated (Degrade returned nil) and the link is gone.
-//     Never otherwise; it waits.
-//   - Outdated is taken back before InSync is called, so that a link lost while
-//     InSync runs needs a new Degrade.
-//   - The replica counts as in sync only after every chunk was compared that may
-//     differ: see below; every chunk, if that is not known or Recheck was called.
+//   - A guest write completes when the peer has applied it, or when the replica is durably outdated
+//     (Degrade returned nil) and the link is down. In every other case the write waits.
+//   - The outdated flag is cleared before InSync is called, so losing the link while InSync runs
+//     requires a new Degrade.
+//   - The replica is in sync only after every chunk that may differ has been compared. If those
+//     chunks are unknown, or Recheck was called, all chunks are compared.
 //
-// # Who works on a write
+// # Write path
 //
-// Waking somebody takes longer than what is to be done for a short write, so the
-// goroutine that has read something does all it can: that which reads from QEMU sends,
-// if nobody else does and nothing is queued; that which has applied frames acknowledges,
-// if nothing more has come; that which hears of it answers QEMU. With several writes
-// under way the sender and the acknowledger take over, for several frames together. In
-// either case the queue is the order of the stream (see send.go), and a write's data
-// is used until it is acknowledged or its link is over, and not after.
+// Waking a goroutine costs more than handling a short write, so the goroutine that reads a message
+// does as much of the work as it can. The NBD reader sends the frame itself if the stream is idle.
+// The peer's reader acknowledges the frame itself if no more input is buffered. The owner's reader
+// replies to QEMU. With several writes in flight, sendLoop and ackLoop take over and handle frames
+// in batches. In both cases the queue defines the stream order (see send.go). A write's buffer
+// stays in use until the write is acknowledged or its link has ended, and is never used afterwards.
 //
-// A long write comes in pieces, each of which is a write of its own here; QEMU is
-// answered after all of them. A write that was not answered may be in the replica in
-// part, as in any disk that loses power.
+// A large write arrives in pieces, which this package treats as separate writes. QEMU gets its
+// reply after the last piece. The replica may contain part of a write that did not complete, like
+// any disk after a power loss.
 //
-// # The compare, and why the guest does not wait for it
+// # Resync without blocking the guest
 //
-// A chunk is read from the live disk, hashed, and sent if the peer's hash of it
-// differs. QEMU writes the source disk before the mirror, so a byte that was
-// read is never older than what was forwarded before the read began; only what
-// is forwarded after that may be newer. Those ranges are recorded while the
-// chunk is examined, and what is sent leaves them out. Sending and forwarding
-// take the same lock, in which the order of the stream is made, so nothing falls
-// between. No lock is held while the live disk is read: QEMU may be draining
-// (it then waits for mirror writes and answers no reads), and would wait for us
-// while we wait for it.
+// A resync reads each chunk from the live disk, hashes it, and sends it if the peer's hash differs.
+// QEMU writes the source disk before the mirror, so the data read is never older than a write
+// forwarded before the read began. Only writes forwarded after that can be newer. Their ranges are
+// recorded while the chunk is being compared, and are left out of the data sent. Resync data and
+// guest writes enter the stream under the same lock, so no write is missed. No lock is held while
+// the live disk is read: a draining QEMU waits for mirror writes and serves no reads, which would
+// deadlock.
 //
-// If the hashes are equal the peer has the right bytes: a byte forwarded later
-// is overwritten in order, and one that is not has the value that was read.
+// Equal hashes mean that the peer has the right data. A byte that is forwarded later is overwritten
+// in order, and every other byte has the value that was read.
 //
-// A chunk in a hole of the live disk is not read. That it is one is asked once more after
-// forwarded writes are recorded for it, which is as good as a read.
+// A chunk in a hole of the live disk is not read. Its allocation status is queried again once
+// forwarded writes are being recorded for it, which is equivalent to a read.
 //
-// # What may differ, and when that is known
+// # Resync bitmap and dirty map
 //
-// The work is a bit per 64 KiB chunk, and says for one replica, named by its
-// Identity: outside of these chunks, and of writes that QEMU has not been answered,
-// disk and replica are equal. It begins as the ledger's map. A chunk goes in when a write
-// to it is answered while the replica is outdated and there is no link (before the
-// answer), and when the guest discards it. It goes out when it was compared over a
-// link. So a link that is lost loses nothing of a compare, and one that is back
-// needs only what was written meanwhile.
+// The resync bitmap has one bit per 64 KiB chunk and applies to one replica, named by its Identity.
+// Disk and replica are equal except in the dirty chunks and in writes that have not completed in
+// QEMU. The bitmap starts as the ledger's out-of-sync map. A bit is set before a write completes
+// with the replica outdated and the link down, and when the guest discards the chunk. A bit is
+// cleared when the chunk has been compared. A resync therefore keeps its progress when the link is
+// lost, and a new link adds only the chunks written in between.
 //
-// The dirty map is the work in a file, for an agent that is killed and its
-// successor: written before the answer with write(2), which no kill takes back.
-// Why it holds: QEMU holds a write back until it is answered, and sends it again to
-// the successor, so the successor sees every write that is not in the map. For how
-// long: QEMU gives up on an agent that is away longer than the mirror's
-// reconnect-delay and writes past it; the job then has failed, which it stays until
-// it is made anew, and the caller looks (before it keeps the mirrors, and before the
-// replica counts).
+// The dirty map is a file copy of the bitmap, for the successor of a killed agent. It is updated
+// with write(2), which survives a kill, before QEMU gets its reply. QEMU resends unanswered writes
+// to the successor, so the successor sees every write that is missing from the map. This holds only
+// for the mirror's reconnect-delay, after which QEMU's writes bypass the mirror. The mirror job
+// then stays failed until it is recreated. The caller checks for a failed job before it reuses the
+// mirrors and before it makes the replica eligible for failover.
 //
-// The map is not synced: it names the boot of the host and the QEMU process, belongs on a
-// tmpfs, and is suspended while the mirrors are down. Without a usable map, and for a replica
-// with another Identity, the ledgers of both hosts say what may differ. Without those, everything
-// is compared. docs/resync.md lists the cases.
+// The dirty map is never synced. It is bound to one host boot and one QEMU process, belongs on a
+// tmpfs, and is suspended while the mirrors are down. Without a usable map, or for a replica with
+// another Identity, the ledgers of both hosts determine what may differ. Without ledgers,
+// everything is compared. docs/resync.md lists the cases.
 //
-// What remains trusted: that a byte of either disk is changed by nobody else. For
-// that there is Verify.
+// All of this assumes that nothing else modifies either disk. Verify checks that assumption.
 //
-// # The replica's identity
+// # Replica identity
 //
-// What the peer has acknowledged it has in its page cache at least, and flushes
-// within a second. The Identity stays the same only while that is as good as on the
-// disk: see there. The owner sends the one it compares for with its Hello, and a
-// Receiver whose replica has become another one refuses it.
+// An acknowledged write is at least in the peer's page cache, and is flushed within a second. The
+// Identity changes whenever such writes may have been lost. The owner sends the identity it expects
+// in Hello, and a Receiver whose replica has another identity refuses the stream.
 //
-// # What the replica keeps during a resync
+// # Holding the last consistent content
 //
-// Compared chunks arrive in no order that the guest had: until the last of them, the
-// replica's disks are of no moment. With Hold the owner says so before the first, and
-// a replica that is whole then keeps that content (undo.Hold); with Whole he asks for
-// the end of it, and the replica answers when all is durable and nothing older is kept.
-// The file of the Identity says which of both it is, in one write.
+// Resync data does not arrive in the guest's write order, so the replica is inconsistent until the
+// resync is complete. The owner sends Hold before the first chunk, and a replica that is consistent
+// at that point preserves its content in an undo log (undo.Disk.Hold). The owner sends Consistent
+// at the end, and the replica replies once all data is durable and the hold is released. The
+// Identity file records both states and switches between them in one write.
 //
-//   - Hold with Keep is sent only while the replica is durably outdated, and InSync is
-//     called only after the answer to Whole: so a replica that counts keeps nothing, and
-//     a takeover that finds something kept is one that an operator has ordered.
-//   - Whether the content is whole is the owner's to say: after a Verify found a
-//     difference, or when writes can have gone past one mirror and not another, it is
-//     not, until the next Whole.
-//   - Whole is forgotten when the Identity changes; what is held stays, for its log is
-//     durable before the data. Writes wait for that in a backlog, batch by batch.
-//   - Holding is given up rather than the resync.
+//   - Hold with Keep is sent only while the replica is durably outdated, and InSync is called only
+//     after the reply to Consistent. A replica that is eligible for failover therefore has no hold,
+//     and a failover that finds a hold was forced by an operator.
+//   - The owner decides whether the content is consistent. After Verify found a difference, or when
+//     writes may have bypassed only some of the mirrors, the content is inconsistent until the next
+//     Consistent.
+//   - A change of Identity clears the consistent flag. A hold survives the change, because its log
+//     is made durable before the data is overwritten. Writes wait for that sync in a backlog, in
+//     batches.
+//   - If the hold cannot be maintained, the hold is abandoned and the resync continues.
 //
-// # Verify
+// # Online verification
 //
-// Verify compares while the replica counts and repairs nothing itself: an undo
-// log would bring a wrong byte back at the next rollback, and until a repair is
-// complete the peer could be promoted with it. A proved difference outdates the
-// replica durably, ends the link, and leaves the repair to the next link's compare
-// of everything, after which the replica counts as any other that was outdated:
-// with checkpoints, only once one was committed. From the proof on no marker is
-// set. See judge for what proves a difference.
+// Verify compares the disks while the replica is in sync, and does not repair anything itself: the
+// undo log would restore the wrong data at the next rollback, and the peer could be promoted before
+// the repair is complete. A confirmed difference durably outdates the replica and ends the link,
+// and the next link repairs it with a full resync. The replica then becomes eligible for failover
+// like any other outdated replica; with checkpoints, only after one was committed. No marker is set
+// once a difference is confirmed. See recheckSuspects for how a difference is confirmed.
 package mirror

@@ -7,9 +7,8 @@ import (
 	"vmctl/snapshot/nbd"
 )
 
-// forward brings one write of the guest (data nil: zeroes) to the peer, and
-// returns nil when QEMU may tell the guest that it is done. It does not keep
-// data after it returned.
+// forward replicates one guest write; nil data writes zeroes. It returns nil once QEMU may complete
+// the write, and does not retain data.
 func (r *Replicator) forward(disk int, off, length int64, data []byte) error {
 	if length == 0 {
 		return nil
@@ -22,8 +21,8 @@ func (r *Replicator) forward(disk int, off, length int64, data []byte) error {
 	return r.carry(disk, off, length, data, since)
 }
 
-// start is forward for one who does not wait: it calls done with what forward would
-// return. With a link, whoever hears of the acknowledgement does.
+// forwardAsync is the asynchronous form of forward, and calls done with the result. While a link is
+// up, done is called by the goroutine that receives the ack.
 func (r *Replicator) start(disk int, off int64, data []byte, done func(error)) {
 	length, since := int64(len(data)), time.Now()
 	r.mu.Lock()
@@ -47,8 +46,8 @@ func (r *Replicator) start(disk int, off int64, data []byte, done func(error)) {
 	go r.carryOn(disk, off, data, since, done)
 }
 
-// carryOn is what is left of a start that somebody has to wait for: whoever wants
-// done called waits for it.
+// finishAsync completes a forwardAsync that has to block, in a goroutine of its own. It is not
+// tracked, because the caller of forwardAsync already waits for done.
 func (r *Replicator) carryOn(disk int, off int64, data []byte, since time.Time, done func(error)) {
 	r.mu.Lock()
 	err := r.carry(disk, off, int64(len(data)), data, since)
@@ -57,8 +56,8 @@ func (r *Replicator) carryOn(disk int, off int64, data []byte, since time.Time, 
 	done(err)
 }
 
-// carry waits until a write is acknowledged by the peer, or recorded as one that the
-// replica lacks; r.mu is held, but not while it waits.
+// replicateWrite waits until the peer has acknowledged a write, or the write is recorded in the
+// resync bitmap. r.mu must be held, and is released while waiting.
 func (r *Replicator) carry(disk int, off, length int64, data []byte, since time.Time) error {
 	for sending := since; ; sending = time.Now() {
 		switch {
@@ -74,11 +73,10 @@ func (r *Replicator) carry(disk int, off, length int64, data []byte, since time.
 			if wait.acked {
 				return nil
 			}
-			// Lost on the way. Sending it again over a new link does no harm: it
-			// was not acknowledged, so nothing newer is on top of it.
+			// The link was lost. Resending over a new link is safe: the write has not completed, so
+			// no newer write overlaps it.
 		case r.outdated:
-			// A link attached from now on compares what is on the source, and
-			// this write is there.
+			// The write is already on the source disk, so the resync of any later link picks it up.
 			r.wrote(disk, off, length)
 			_, err := r.work.add(disk, off, length)
 			if err == nil {
@@ -91,7 +89,8 @@ func (r *Replicator) carry(disk int, off, length int64, data []byte, since time.
 	}
 }
 
-// stall waits, without a link, until something changes; r.mu is held.
+// stall blocks a write that has no link until the replicator's state changes. r.mu must be held,
+// and is released while waiting.
 func (r *Replicator) stall(since time.Time) {
 	if r.stalled.count == 0 || since.Before(r.stalled.since) {
 		r.stalled.since = since
@@ -105,8 +104,8 @@ func (r *Replicator) stall(since time.Time) {
 	r.stalled.count--
 }
 
-// hold makes a write wait that a process after this one would not know of; r.mu
-// is held.
+// delayUnrecorded delays a write that could not be recorded in the dirty map, since the next agent
+// would miss it. r.mu must be held, and is released while sleeping.
 func (r *Replicator) hold(err error) {
 	r.log.Error("a write waits: it cannot be recorded for the resync", "error", err)
 	r.mu.Unlock()
@@ -116,7 +115,7 @@ func (r *Replicator) hold(err error) {
 
 const holdFor = 100 * time.Millisecond
 
-// recheckRange puts a range into the compare, that of the next link if there is
+// recheckRange marks a range for resync over the current link, or over the next link if there is
 // none.
 func (r *Replicator) recheckRange(disk int, off, length int64) {
 	r.mu.Lock()

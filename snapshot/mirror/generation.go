@@ -9,10 +9,11 @@ import (
 	"vmctl/snapshot/ledger"
 )
 
-// renewEvery is how often the hosts start a new generation while the guest writes.
+// generationInterval is how often the hosts start a new ledger generation while the guest writes.
 const renewEvery = 30 * time.Second
 
-// Renew asks for a new generation soon, if there is a link.
+// RequestGeneration asks for a new ledger generation without waiting for it. It does nothing
+// without a link.
 func (r *Replicator) Renew() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -21,7 +22,8 @@ func (r *Replicator) Renew() {
 	}
 }
 
-// AwaitGeneration waits until the present link has established a generation, if it can.
+// AwaitGeneration waits until the current link has made its first attempt to establish a ledger
+// generation. It returns at once if there is no link or either host has no ledger.
 func (r *Replicator) AwaitGeneration(ctx context.Context) {
 	r.mu.Lock()
 	l := r.link
@@ -41,7 +43,8 @@ func (l *link) askRenewal() {
 	}
 }
 
-// renewGenerations starts a generation when the link comes up, and later ones as they are due.
+// renewGenerations starts a generation when the link comes up, and further generations periodically
+// or on request.
 func (l *link) renewGenerations() error {
 	book, report := l.r.opts.Ledger, l.peer.Ledger
 	if book == nil || report == nil {
@@ -74,11 +77,11 @@ func (l *link) renewGenerations() error {
 	}
 }
 
-// renewGeneration has both hosts flush their disks and store a new generation. It returns false
-// if the ledger was invalidated meanwhile, or a mirror has failed.
+// renewGeneration makes both hosts flush their disks and store a new generation. It returns false
+// if the ledger was invalidated meanwhile or a mirror has failed.
 func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err error) {
 	r, book := l.r, l.r.opts.Ledger
-	// A snapshot may contain writes that a failed mirror has kept from the replica.
+	// A snapshot may contain writes that never reached the replica because a mirror failed.
 	if len(snapshots) > 0 && r.opts.Check != nil && r.opts.Check(l.ctx) != nil {
 		return false, nil
 	}
@@ -105,7 +108,7 @@ func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err e
 			return false, fmt.Errorf("%w: the peer has accepted another generation", errMessage)
 		}
 	}
-	if flushed != nil { // a disk move may have just deleted the file; the next attempt decides
+	if flushed != nil { // a disk relocation may have just deleted the file; retry later
 		r.log.Warn("cannot flush the disks for a new generation", "error", flushed)
 		return false, book.Distrust(flushed.Error())
 	}
@@ -121,8 +124,8 @@ func (l *link) deliverAccepted(m Accepted) error {
 	}
 }
 
-// queueProposal takes a proposal at its position in the stream. The flush that it asks for must
-// not hold up writes.
+// queueProposal handles a proposal at its position in the stream. The flush is left to
+// acceptGenerations so that it does not delay writes.
 func (s *session) queueProposal(ctx context.Context, body []byte) error {
 	p := new(ledger.Proposal)
 	if err := decode(body, p); err != nil {
@@ -145,7 +148,7 @@ func (s *session) queueProposal(ctx context.Context, body []byte) error {
 	}
 }
 
-// acceptGenerations answers each proposal.
+// acceptGenerations stores each proposed generation and replies to the owner.
 func (s *session) acceptGenerations(ctx context.Context) error {
 	for {
 		select {
@@ -162,7 +165,7 @@ func (s *session) acceptGenerations(ctx context.Context) error {
 	}
 }
 
-// accept flushes the disks and stores a generation, unless the stream was replaced.
+// acceptGeneration flushes the disks and stores a generation, unless the stream was replaced.
 func (r *Receiver) accept(stream uint64, generation string) error {
 	if err := r.Sync(); err != nil {
 		return err
@@ -182,7 +185,7 @@ func (r *Receiver) accept(stream uint64, generation string) error {
 	return err
 }
 
-// observe has the ledger record every change of the replica.
+// observeDisks makes the ledger record every change to the replica's disks.
 func (r *Receiver) observe() {
 	book := r.opts.Ledger
 	r.opts.Identity.ledger = book
@@ -197,7 +200,8 @@ func (r *Receiver) observe() {
 	}
 }
 
-// Describe prepares the replica for a stream, and returns what the owner has to know first.
+// Describe prepares the replica for a stream, and returns the PeerInfo that the owner passes to
+// Attach.
 func (r *Receiver) Describe() (Peer, error) {
 	if _, err := r.opts.Identity.Wake(); err != nil {
 		return Peer{}, err

@@ -26,13 +26,13 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// live is the guest's disk in memory, and its own Source.
+// liveDisk is an in-memory guest disk that implements Source.
 type live struct {
 	mu    sync.Mutex
 	bytes []byte
 	slow  func() // called in the middle of a read
 	fail  error
-	reads *atomic.Int64 // bytes that were read; nil: nobody counts
+	reads *atomic.Int64 // counts the bytes read, if set
 }
 
 func (l *live) ReadAt(p []byte, off int64) (int, error) {
@@ -61,7 +61,7 @@ func (l *live) set(p []byte, off int64) {
 	copy(l.bytes[off:], p)
 }
 
-// rig is both sides of one guest, without QEMU.
+// rig is the owner and the peer of one guest, without QEMU.
 type rig struct {
 	t        testing.TB
 	live     []*live
@@ -73,8 +73,8 @@ type rig struct {
 	opts     Options
 	cancel   context.CancelFunc
 	served   chan error
-	parting  sync.WaitGroup // of the peer's sides
-	last     *connection    // attached last
+	parting  sync.WaitGroup // tracks the peer's Serve calls
+	last     *connection    // the latest connection
 
 	mu       sync.Mutex
 	degrade  func(context.Context) error
@@ -85,7 +85,8 @@ type rig struct {
 
 var names = []string{"d0", "d1"}
 
-// newRig makes two disks of the size, live ones with content.
+// newRig returns a rig with two disks of the given size. The live disks contain data, and the
+// replicas are empty.
 func newRig(t testing.TB, size int, change func(*Options)) *rig {
 	t.Helper()
 	g := &rig{t: t, replicas: map[string]*undo.Disk{}, served: make(chan error, 1)}
@@ -130,7 +131,7 @@ func newRig(t testing.TB, size int, change func(*Options)) *rig {
 	return g
 }
 
-// openIdentity is a start of the peer's agent in a boot of its host.
+// openIdentity simulates a start of the peer's agent under the given boot ID.
 func (g *rig) openIdentity(boot string) {
 	g.t.Helper()
 	if g.receiver != nil {
@@ -147,7 +148,7 @@ func (g *rig) openIdentity(boot string) {
 	g.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: g.replicas, Identity: g.identity}, quiet())
 }
 
-// serve is a start of the owner's agent.
+// serve simulates a start of the owner's agent.
 func (g *rig) serve() {
 	g.t.Helper()
 	owner, err := New(g.opts, quiet())
@@ -160,7 +161,7 @@ func (g *rig) serve() {
 	go func() { g.served <- owner.Serve(ctx, Listeners{}) }()
 }
 
-// stop ends the owner's side.
+// stop shuts down the owner.
 func (g *rig) stop() {
 	g.t.Helper()
 	g.cancel()
@@ -174,7 +175,7 @@ func (g *rig) counts() (degraded, synced int) {
 	return g.degraded, g.synced
 }
 
-// muted is a peer's stream that can fall silent.
+// mutableStream is a peer's stream that drops outgoing frames while silent is set.
 type muted struct {
 	*wire.Conn
 	silent atomic.Bool
@@ -191,7 +192,7 @@ func (m *muted) Send(kind wire.Kind, body any) error {
 type connection struct {
 	owner        *wire.Conn
 	peer         *muted
-	lost, parted chan error // what Attach and Serve returned
+	lost, parted chan error // results of Attach and Serve
 	over         chan struct{}
 }
 
@@ -200,7 +201,7 @@ func pipe() (a, b *wire.Conn) {
 	return wire.NewConn(x, wire.Options{}), wire.NewConn(y, wire.Options{})
 }
 
-// attach connects both sides.
+// attach connects the owner to the receiver.
 func (g *rig) attach() *connection {
 	c := g.attachTo(nil)
 	receiver := g.receiver
@@ -208,7 +209,7 @@ func (g *rig) attach() *connection {
 	return c
 }
 
-// attachTo connects the owner to a peer played by the test, if there is one.
+// attachTo connects the owner to a fake peer, which play implements if it is not nil.
 func (g *rig) attachTo(play func(peer *wire.Conn)) *connection {
 	c := &connection{lost: make(chan error, 1), parted: make(chan error, 1), over: make(chan struct{})}
 	g.last = c
@@ -237,7 +238,7 @@ func (c *connection) cut() {
 	<-c.parted
 }
 
-// deaf reads everything and answers nothing.
+// unresponsivePeer reads all frames and never replies.
 func deaf(peer *wire.Conn) {
 	for {
 		if _, _, err := peer.Receive(); err != nil {
@@ -246,7 +247,7 @@ func deaf(peer *wire.Conn) {
 	}
 }
 
-// write does what QEMU does for a guest's write: the disk first, then the mirror.
+// write performs a guest write as QEMU does: first to the disk, then to the mirror.
 func (g *rig) write(disk int, p []byte, off int64) error {
 	g.live[disk].set(p, off)
 	done := make(chan error, 1)
@@ -254,7 +255,7 @@ func (g *rig) write(disk int, p []byte, off int64) error {
 	return <-done
 }
 
-// same says whether replica and live disk are equal.
+// checkEqual returns an error if a replica differs from its live disk.
 func (g *rig) same() error {
 	for i, name := range names {
 		got := make([]byte, len(g.live[i].bytes))
@@ -277,7 +278,7 @@ func itoa(n int) string { return slog.IntValue(n).String() }
 var _ Stream = (*wire.Conn)(nil)
 var _ io.ReaderAt = (*live)(nil)
 
-// recovers ends a test with a new link, over which the replica becomes the disks.
+// resyncAndStop ends a test by checking that a new link brings the replica in sync.
 func (g *rig) recovers(t *testing.T) {
 	t.Helper()
 	g.attach()

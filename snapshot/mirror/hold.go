@@ -8,10 +8,11 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// errHoldLimit: holding the older content takes more than it may.
+// errHoldLimit means that the hold logs have outgrown their size limit.
 var errHoldLimit = errors.New("keeping it took more space than it may")
 
-// logsDurably reports whether a write has to wait for a log that keeps what it overwrites.
+// needsDurableLog reports whether a write must wait until the data that it overwrites is durable in
+// a log.
 func (r *Receiver) logsDurably() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -24,8 +25,8 @@ func (r *Receiver) isHolding() bool {
 	return r.holding
 }
 
-// Recover makes what the disks hold what the Identity says, after a start: a crash
-// may have come between. To be called before Serve.
+// Recover reconciles the disks' holds with the Identity at startup, since a crash may have left
+// them in disagreement. Call it before Serve.
 func (r *Receiver) Recover() error {
 	r.turning.Lock()
 	defer r.turning.Unlock()
@@ -44,10 +45,10 @@ func (r *Receiver) Recover() error {
 	return nil
 }
 
-// hold does what a Hold asks for. The disks are written by the caller alone.
+// beginHold handles a Hold message. Only the calling goroutine may be writing to the disks.
 func (r *Receiver) hold(generation uint64, keep bool) error {
 	if keep {
-		if err := r.Sync(); err != nil { // most of it; below, writes of a newer stream would wait
+		if err := r.Sync(); err != nil { // flush the bulk now; the locks below block a newer stream
 			return err
 		}
 	}
@@ -61,7 +62,7 @@ func (r *Receiver) hold(generation uint64, keep bool) error {
 	r.turn++
 	content := r.opts.Identity.Content()
 	switch {
-	case r.holding: // the older content is the one to keep
+	case r.holding: // the existing hold has the last consistent content
 		return r.opts.Identity.SayHeld(content.Time)
 	case !keep || !content.Whole:
 		return r.opts.Identity.SayTorn()
@@ -74,7 +75,7 @@ func (r *Receiver) hold(generation uint64, keep bool) error {
 	return nil
 }
 
-// holdAll makes all disks hold what they have; r.mu is held.
+// holdAll starts a hold on every disk. r.mu must be held.
 func (r *Receiver) holdAll() error {
 	last, err := r.opts.Identity.lastWhole(r.opts.Disks)
 	if err != nil {
@@ -92,8 +93,8 @@ func (r *Receiver) holdAll() error {
 	return nil
 }
 
-// letGo forgets what is held, and that anything is whole; r.turning and r.mu are
-// held. It is durable before a disk forgets.
+// dropHold marks the replica inconsistent and releases the holds. The mark is durable before any
+// hold is released. r.holdMu and r.mu must be held.
 func (r *Receiver) letGo() error {
 	if err := r.opts.Identity.SayTorn(); err != nil {
 		return err
@@ -109,8 +110,8 @@ func (r *Receiver) release() (err error) {
 	return err
 }
 
-// prepare has what a batch will overwrite in the log, durably, or holds nothing
-// any more.
+// prepareBatch durably logs the data that a batch will overwrite. If that fails, it abandons the
+// hold.
 func (r *Receiver) prepare(generation uint64, batch []change) error {
 	err := r.apply(generation, func() error {
 		for _, c := range batch {
@@ -147,7 +148,7 @@ func (r *Receiver) holdBytes() (sum int64) {
 	return sum
 }
 
-// leastFree is the part of a file system that holding leaves for others.
+// minFreeDivisor makes a hold leave 1/50 of the file system free.
 const leastFree = 50
 
 func leavesRoom(disk *undo.Disk) error {
@@ -158,7 +159,7 @@ func leavesRoom(disk *undo.Disk) error {
 	return err
 }
 
-// holdShare is the part of the disks' bytes that holding may take.
+// holdLimitDivisor limits a hold to a quarter of the total disk size by default.
 const holdShare = 4
 
 func (r *Receiver) holdLimit() int64 {
@@ -172,7 +173,7 @@ func (r *Receiver) holdLimit() int64 {
 	return all / holdShare
 }
 
-// giveUp forgets the older content so that the resync can go on.
+// abandonHold drops the hold so that the resync can continue.
 func (r *Receiver) giveUp(generation uint64, why error) error {
 	r.turning.Lock()
 	defer r.turning.Unlock()
@@ -197,7 +198,8 @@ func (r *Receiver) note(format string, args ...any) {
 	}
 }
 
-// settleWhole makes durable that the content is whole, if no Hold has come since.
+// commitConsistent durably marks the replica consistent and releases the holds. It returns false if
+// the stream was replaced or another Hold has arrived since holdCount was read.
 func (r *Receiver) settleWhole(generation, turn uint64) (settled bool, err error) {
 	if err := r.Sync(); err != nil {
 		return false, err
@@ -224,9 +226,10 @@ func (r *Receiver) settleWhole(generation, turn uint64) (settled bool, err error
 	return true, r.release()
 }
 
-// Restore makes the disks what they hold, if they hold anything, and says of what
-// time that is; the zero Time: they stay as they are. To be called after Stop. Cut
-// off, it is to be done again: nothing is forgotten before it is durable.
+// Restore rolls the disks back to the held content and returns the time of that content. Without a
+// usable hold it leaves the disks unchanged and returns the zero Time. Call it after Stop. An
+// interrupted Restore must be repeated, which is safe because the hold is dropped only after the
+// rollback is durable.
 func (r *Receiver) Restore() (of time.Time, err error) {
 	r.turning.Lock()
 	defer r.turning.Unlock()
@@ -236,7 +239,7 @@ func (r *Receiver) Restore() (of time.Time, err error) {
 		return time.Time{}, nil
 	}
 	of = r.opts.Identity.Content().Time
-	for name, disk := range r.opts.Disks { // all of them, or none
+	for name, disk := range r.opts.Disks { // restore all disks or none
 		if err := disk.VerifyHold(); errors.Is(err, undo.ErrDamaged) {
 			r.note("the older content that the replica of %s kept cannot be restored, its disks stay as they are, of no moment: disk %s: %v", r.opts.Guest, name, err)
 			return time.Time{}, r.letGo()
@@ -244,7 +247,7 @@ func (r *Receiver) Restore() (of time.Time, err error) {
 			return time.Time{}, fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
-	if r.opts.Ledger != nil { // the ledger on disk does not have the blocks that change now
+	if r.opts.Ledger != nil { // the stored ledger does not cover the blocks about to change
 		if err := r.opts.Ledger.Invalidate("the disks were set back to their state before a resync"); err != nil {
 			return time.Time{}, err
 		}
@@ -257,7 +260,7 @@ func (r *Receiver) Restore() (of time.Time, err error) {
 	return of, r.letGo()
 }
 
-// LetGo forgets what the disks hold, before something else is made of them.
+// DropHold discards the held content, if any. Call it before the disks are put to another use.
 func (r *Receiver) LetGo() error {
 	r.turning.Lock()
 	defer r.turning.Unlock()
@@ -269,7 +272,7 @@ func (r *Receiver) LetGo() error {
 	return r.letGo()
 }
 
-// Content is what the disks have.
+// Content returns the consistency state of the replica's disks.
 func (r *Receiver) Content() Content {
 	c := r.opts.Identity.Content()
 	c.Bytes = r.holdBytes()

@@ -15,12 +15,12 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// holder is a peer's side with one disk and an identity.
+// holdFixture is a Receiver with one disk and an identity.
 type holder struct {
 	*Receiver
 	disk     *undo.Disk
 	identity *Identity
-	fail     func(durable.Change) error // nil: nothing fails
+	fail     func(durable.Change) error // injects faults, if set
 
 	mu    sync.Mutex
 	noted []string
@@ -62,7 +62,8 @@ func writeOf(id uint64, off int64, b byte) frame {
 	return frame{KindWrite, &Write{ID: id, Offset: off, Data: bytes.Repeat([]byte{b}, 4096)}}
 }
 
-// speak sends frames until all are answered, a Whole included, and leaves.
+// runSession sends frames, waits for all replies including the one to Consistent, and closes the
+// stream.
 func (h *holder) speak(t *testing.T, frames ...frame) {
 	t.Helper()
 	owner, peer := pipe()
@@ -117,8 +118,8 @@ func (h *holder) first(t *testing.T) byte {
 	return p[0]
 }
 
-// Whatever comes after a Hold, a takeover finds what was whole before it, and what
-// was written last once it is whole again.
+// A failover during a resync restores the consistent content from before the Hold. Once the replica
+// is consistent again, a failover keeps the latest writes.
 func TestHoldOfAReplica(t *testing.T) {
 	const old, mixed = 1, 9
 	whole := []frame{holds(), writeOf(1, 0, old), {KindWhole, &Whole{ID: 1}}}
@@ -159,7 +160,7 @@ func TestHoldOfAReplica(t *testing.T) {
 	}
 }
 
-// A hold that takes too much, or has no room, is given up: the resync goes on.
+// A hold that exceeds its limit or runs out of space is abandoned, and the resync continues.
 func TestHoldIsGivenUp(t *testing.T) {
 	full := errors.New("no space left on device")
 	for name, c := range map[string]struct {
@@ -215,13 +216,13 @@ func TestHoldIsGivenUp(t *testing.T) {
 	}
 }
 
-// Writes that wait for the log land in their order.
+// Writes that wait for the hold log are applied in order.
 func TestBacklogKeepsTheOrder(t *testing.T) {
 	h := newHolder(t, 0)
 	h.speak(t, holds(), writeOf(1, 0, 1), frame{KindWhole, &Whole{ID: 1}})
 	h.fail = func(c durable.Change) error {
 		if c.Kind == durable.Sync {
-			time.Sleep(2 * time.Millisecond) // more come meanwhile
+			time.Sleep(2 * time.Millisecond) // lets more writes queue up
 		}
 		return nil
 	}
@@ -253,7 +254,7 @@ func TestBacklogKeepsTheOrder(t *testing.T) {
 	}
 }
 
-// The replica counts only after the peer keeps nothing older any more.
+// InSync is called only after the peer has released its hold.
 func TestWholeBeforeInSync(t *testing.T) {
 	g := newRig(t, 1<<20, nil)
 	held := make(chan bool, 10)
@@ -280,7 +281,7 @@ func TestWholeBeforeInSync(t *testing.T) {
 	_, err := g.replicas["d0"].ReadAt(before, 70000)
 	must(t, err)
 	block := make(chan struct{})
-	g.live[0].slow = func() { <-block } // the resync gets nowhere
+	g.live[0].slow = func() { <-block } // stalls the resync
 	c = g.attach()
 	for range 1000 {
 		if g.receiver.isHolding() {
@@ -302,7 +303,7 @@ func TestWholeBeforeInSync(t *testing.T) {
 	g.stop()
 }
 
-// A log that takes long to become durable is not taken for a peer that is gone.
+// The peer sends keepalive acks during a slow log sync, so the owner does not consider it dead.
 func TestSlowLogIsNoSilence(t *testing.T) {
 	h := newHolder(t, 0)
 	h.speak(t, holds(), writeOf(1, 0, 1), frame{KindWhole, &Whole{ID: 1}})
@@ -340,8 +341,8 @@ func TestSlowLogIsNoSilence(t *testing.T) {
 	<-served
 }
 
-// What the owner asks a replica to keep: nothing while it counts, for a takeover by
-// itself would go back to that; nothing either when it may be of no moment.
+// The owner asks for a hold only if the replica is outdated, because an automatic failover would
+// otherwise roll back to the held content. It does not ask if the replica may be inconsistent.
 func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 	for name, c := range map[string]struct {
 		before func(*Replicator)
@@ -358,7 +359,7 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 			must(t, first.owner.Close())
 			<-first.lost
 			c.before(g.owner)
-			must(t, (&device{g.owner, 0}).Discard(0, chunkSize, false)) // something to compare
+			must(t, (&device{g.owner, 0}).Discard(0, chunkSize, false)) // gives the resync some work
 			asked := make(chan Hold, 1)
 			second := g.attachTo(func(peer *wire.Conn) {
 				for {

@@ -7,22 +7,23 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// A thin disk is mostly holes. They are compared without being read, and in large
-// batches: only their sums are asked for, and the peer knows those of its own holes.
+// A thin-provisioned disk consists mostly of holes. The resync compares holes in large batches
+// without reading them: the owner only requests their hashes, and the peer hashes its own holes
+// without I/O.
 
-// mostHole is how many bytes of a hole one batch has at most: what the peer has there
-// may be data, which it reads for the sums.
+// maxHoleBatch limits the size of a batch that lies in a hole, because the peer may have data there
+// and must read it to hash it.
 const mostHole = 16 << 20
 
-// surveyed is a Source that knows its holes.
+// extentSource is a Source that can report its holes.
 type surveyed interface {
 	Extents(off, length int64) ([]nbd.Extent, error)
 }
 
 var zeroSum = undo.SumOf(make([]byte, chunkSize))
 
-// hole says whether a batch lies in a hole of the live disk, and makes it larger then, as
-// far as that goes on and nothing of it has been examined.
+// extendIfHole reports whether a batch lies in a hole of the live disk. If so, it extends the batch
+// over the following chunks of the hole that are still queued.
 func (l *link) hole(b *batch, sources *sources) bool {
 	taken, zero := b.length, sources.zeroes(l.ctx, b.disk, b.off, mostHole)
 	if taken%chunkSize != 0 || zero < taken {
@@ -31,22 +32,22 @@ func (l *link) hole(b *batch, sources *sources) bool {
 	l.r.mu.Lock()
 	b.length += l.r.work.widen(b.disk, b.off+taken, b.off+zero)
 	l.r.mu.Unlock()
-	// Only what is written from here on is recorded for all of it.
+	// Writes to the extension are recorded only from now on, so check the hole again.
 	if sources.zeroes(l.ctx, b.disk, b.off, b.length) >= b.length {
 		return true
 	}
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	if b.length > taken {
-		_, _ = l.r.work.add(b.disk, b.off+taken, b.length-taken) // all of it is in the map still
+		_, _ = l.r.work.add(b.disk, b.off+taken, b.length-taken) // the dirty map still has these chunks
 		b.length = taken
 		l.wakeWorkers()
 	}
 	return false
 }
 
-// examineHole compares a batch that reads as zeroes with the peer's, and sends what
-// differs, no more at a time than of any other batch.
+// resyncHole compares an all-zero batch with the replica and zeroes the chunks that differ, at most
+// batchSize bytes at a time.
 func (l *link) examineHole(b *batch) error {
 	call := l.request(b)
 	select {
@@ -77,8 +78,8 @@ func (l *link) examineHole(b *batch) error {
 	return nil
 }
 
-// zeroes is how many bytes from off on read as zeroes, of length at most; 0 if that is
-// not known, or was not so a moment ago: data is not asked about again and again.
+// zeroPrefix returns how many bytes starting at off read as zeroes, up to length. It returns 0 if
+// that is unknown, or if off lies in the last data extent seen, which avoids repeated queries.
 func (s *sources) zeroes(ctx context.Context, disk int, off, length int64) (zero int64) {
 	source, err := s.get(ctx, disk)
 	if err != nil || s.isData(disk, off) {

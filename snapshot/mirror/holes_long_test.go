@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// Holes of a thin disk are not read, and equal in the end whatever the replica has there,
-// also while the guest writes into them.
+// The resync does not read the holes of a thin disk, yet makes the replica equal there, even while
+// the guest writes into them.
 func TestHolesAreNotRead(t *testing.T) {
 	for seed := range seeds() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -38,7 +38,7 @@ func holesAreNotRead(t *testing.T, seed uint64) {
 	}
 	g.attach()
 	if seed%2 == 0 {
-		g.guests(random, size, 20) // four at once, while the compare runs
+		g.guests(random, size, 20) // four writers, during the resync
 	}
 	g.waitInSync(t)
 	must(t, g.same())

@@ -6,7 +6,7 @@ import (
 	"vmctl/snapshot/nbd"
 )
 
-// Extents are the holes of the live disk, as QEMU has them: by blocks of 4 KiB.
+// Extents reports the holes of the live disk at a granularity of 4 KiB, like QEMU.
 func (l *live) Extents(off, length int64) (extents []nbd.Extent, err error) {
 	l.mu.Lock()
 	end := min(off+length, int64(len(l.bytes)))

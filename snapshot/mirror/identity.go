@@ -17,25 +17,25 @@ import (
 	"vmctl/snapshot/ledger"
 )
 
-// Identity names the content of a replica: as long as it stays the same, nothing
-// but the streams that were admitted under it has changed a byte. It is kept in a
-// file beside the replica, and replaced by Renew, and by OpenIdentity
+// Identity identifies the content of a replica. While its value is unchanged, only the streams
+// admitted under that value have modified the disks. It is stored in a file next to the replica.
+// Renew replaces the value, and so does OpenIdentity in two cases:
 //
-//   - after a boot of this host, unless everything was durable and no stream
-//     served when the host went down (Rest): what was applied may be lost;
-//   - when an image is another file than it was.
+//   - The host has rebooted and the replica was not marked clean (see MarkClean), so applied writes
+//     may have been lost.
+//   - An image was replaced by another file.
 //
-// In the same file stands whether the content is one that the guest's disks have
-// had, which a resync ends for its time, and whether such a one is held.
+// The same file records whether the content is consistent, which it is not during a resync, and
+// whether an earlier consistent content is held.
 type Identity struct {
 	path  string
 	files durable.Files
 	mu    sync.Mutex
 	rec   identityRecord
-	shut  bool // the file is another Identity's
-	stale bool // the file is not rec
+	shut  bool // another Identity may own the file now
+	stale bool // the file may differ from rec
 	wakes uint64
-	// ledger, if set, is sealed while the identity rests.
+	// ledger, if set, is sealed while the replica is marked clean.
 	ledger *ledger.Ledger
 }
 
@@ -45,15 +45,15 @@ type identityRecord struct {
 	Rests  bool     `json:"rests"`
 	Images []uint64 `json:"images"` // inodes
 
-	Whole bool  `json:"whole,omitempty"` // the content is one that the disks have had
-	Until int64 `json:"until,omitempty"` // when it was known to be whole at last, ns since 1970
-	Held  int64 `json:"held,omitempty"`  // the disks hold the content of this time; 0: they hold nothing
+	Whole bool  `json:"whole,omitempty"` // the content is consistent
+	Until int64 `json:"until,omitempty"` // last time the content was known to be current, in Unix ns
+	Held  int64 `json:"held,omitempty"`  // time of the held content, in Unix ns; 0 if there is no hold
 
-	unflushed int64 // it was whole, of this time, when the host went down with writes that may be lost
+	unflushed int64 // time of the consistent content if the host crashed with unflushed writes
 }
 
-// OpenIdentity opens the identity of a replica that is held open by nobody else;
-// path is its file, boot the present boot of this host, images its disks.
+// OpenIdentity opens the identity of a replica, which must not be open elsewhere. path is the
+// identity file, boot is the host's current boot ID, and images are the replica's disk images.
 func OpenIdentity(files durable.Files, path, boot string, images []string) (*Identity, error) {
 	i := &Identity{path: path, files: files}
 	var inodes []uint64
@@ -74,14 +74,14 @@ func OpenIdentity(files durable.Files, path, boot string, images []string) (*Ide
 	switch {
 	case err != nil || len(i.rec.ID) == 0 || !slices.Equal(i.rec.Images, inodes):
 		i.rec = identityRecord{ID: newID()}
-	case i.rec.Boot != boot && !i.rec.Rests: // but what is held is held through a power cut
+	case i.rec.Boot != boot && !i.rec.Rests: // a hold survives a power loss
 		was := i.rec
 		i.rec = identityRecord{ID: newID(), Held: was.Held}
 		if was.Whole {
 			i.rec.unflushed = max(was.Until, written)
 		}
 	}
-	// Written by Wake: a replica can be opened, and taken over, on a full disk.
+	// BeginWrites writes the file, so that opening and failover work on a full disk.
 	i.rec.Boot, i.rec.Images, i.stale = boot, inodes, true
 	return i, nil
 }
@@ -92,7 +92,7 @@ func newID() []byte {
 	return id
 }
 
-// Value is the identity, nil if it is not kept: it is after Wake.
+// Value returns the identity, or nil if it has not been stored yet. BeginWrites stores it.
 func (i *Identity) Value() []byte {
 	if i == nil {
 		return nil
@@ -105,8 +105,8 @@ func (i *Identity) Value() []byte {
 	return slices.Clone(i.rec.ID)
 }
 
-// Renew says that the content is not what it was. An error means that a process
-// after this one might not know that.
+// Renew replaces the identity because the content has changed in an unknown way. An error means
+// that the next agent may still load the old identity.
 func (i *Identity) Renew() error {
 	if i == nil {
 		return nil
@@ -114,10 +114,10 @@ func (i *Identity) Renew() error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.rec.ID, i.rec.Rests, i.rec.Whole = newID(), false, false
-	return i.writeOrRemove() // on a full disk, for example, there is none until Wake
+	return i.writeOrRemove() // on a full disk there is no file until BeginWrites
 }
 
-// writeOrRemove replaces the file, or if that fails removes it.
+// writeOrRemove replaces the file, or removes it if the write fails.
 func (i *Identity) writeOrRemove() error {
 	err := i.write()
 	if err == nil || i.shut {
@@ -129,9 +129,8 @@ func (i *Identity) writeOrRemove() error {
 	return nil
 }
 
-// Forget is Renew for a replica whose life as one ends: nothing waits for a disk,
-// and only a boot of the host could bring the old identity back, to owners that
-// are fenced.
+// Forget is Renew for a copy that stops being a replica. It does not wait for a sync. Only a reboot
+// of the host could bring the old identity back, and the owners that know it are fenced.
 func (i *Identity) Forget() error {
 	if i == nil {
 		return nil
@@ -148,15 +147,15 @@ func (i *Identity) Forget() error {
 	return nil
 }
 
-// Wake takes Rest back, durably, and returns what the next Rest has to know. It is
-// called before a stream may write anything.
+// BeginWrites durably clears the clean mark, and returns a token for the next MarkClean. Call it
+// before a stream writes anything.
 func (i *Identity) Wake() (since uint64, err error) {
 	if i == nil {
 		return 0, nil
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.wakes++ // whatever comes of it, no earlier stream's Rest is true any more
+	i.wakes++ // invalidates earlier tokens even if this call fails
 	i.rec.unflushed = 0
 	if i.ledger != nil && !i.shut {
 		tampered, err := i.ledger.Receive()
@@ -174,7 +173,7 @@ func (i *Identity) Wake() (since uint64, err error) {
 	return i.wakes, i.write()
 }
 
-// woken is what the newest Wake returned.
+// lastToken returns the token of the latest BeginWrites.
 func (i *Identity) woken() uint64 {
 	if i == nil {
 		return 0
@@ -184,9 +183,9 @@ func (i *Identity) woken() uint64 {
 	return i.wakes
 }
 
-// Rest says that all that was written is durable, and that nobody writes; what is
-// whole was the guest's at that time. It does nothing if somebody may write: since is
-// Wake's, and there was another one.
+// MarkClean records that all writes are durable and that no stream is writing. asOf is the last
+// time at which a consistent replica matched the guest's disks. MarkClean does nothing unless token
+// comes from the latest BeginWrites, because a newer stream may be writing.
 func (i *Identity) Rest(since uint64, whole time.Time) error {
 	if i == nil {
 		return nil
@@ -208,7 +207,7 @@ func (i *Identity) Rest(since uint64, whole time.Time) error {
 	return i.write()
 }
 
-// close lets go of the file: another Identity may be opened on it.
+// close releases the file so that another Identity may open it.
 func (i *Identity) close() {
 	if i != nil {
 		i.mu.Lock()
@@ -219,7 +218,7 @@ func (i *Identity) close() {
 
 var errShut = errors.New("the identity of a replica is closed")
 
-// write replaces the file, durably.
+// write replaces the file durably.
 func (i *Identity) write() error {
 	if i.shut {
 		return errShut
@@ -228,7 +227,7 @@ func (i *Identity) write() error {
 	if err == nil {
 		err = replaceFile(i.files, i.path, raw)
 	}
-	i.stale = err != nil // for all we know; Wake has to mend that
+	i.stale = err != nil // the file's state is unknown; BeginWrites rewrites it
 	if err != nil {
 		return fmt.Errorf("keep the identity of a replica: %w", err)
 	}

@@ -10,8 +10,8 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// The identity outlives a boot only if the last word before it was that everything
-// is durable, and no stream could have written since.
+// The identity survives a reboot only if the replica was marked clean and no stream could have
+// written since.
 func TestIdentityOverABoot(t *testing.T) {
 	wake := func(t *testing.T, i *Identity) uint64 {
 		t.Helper()
@@ -71,8 +71,7 @@ func TestIdentityOverABoot(t *testing.T) {
 	}
 }
 
-// A disk that is full keeps nobody from opening a replica, nor from saying that it
-// is another one; but no stream writes then.
+// On a full disk a replica can still be opened and its identity renewed, but no stream may write.
 func TestIdentityOnAFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "identity")
@@ -82,7 +81,7 @@ func TestIdentityOnAFullDisk(t *testing.T) {
 	must(t, err)
 	must(t, i.Rest(since, time.Now()))
 	id := i.Value()
-	must(t, os.Mkdir(path+".tmp", 0o700)) // nothing can be written
+	must(t, os.Mkdir(path+".tmp", 0o700)) // makes writing the file fail
 	i, err = OpenIdentity(durable.Files{}, path, "2", nil)
 	must(t, err)
 	if _, err := i.Wake(); err == nil || i.Value() != nil {

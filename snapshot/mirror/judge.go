@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// How Verify judges a chunk that seems to differ.
+// These constants control how Verify confirms that a chunk differs.
 const (
-	looksPerRound = 5  // one equal look is proof
-	roundsToTrust = 2  // differing rounds in which nothing wrote to the chunk
-	mostRounds    = 30 // then the guest writes it too often to be judged
+	looksPerRound = 5  // a single match clears the chunk
+	roundsToTrust = 2  // consecutive mismatching rounds without a write
+	mostRounds    = 30 // after that, the chunk is reported as unsettled
 )
 
-// suspect is a chunk that seemed to differ.
+// suspect is a chunk whose hash differed in the first comparison.
 type suspect struct {
 	watch     *batch
-	disturbed int // of the link when the round began
-	differing int // rounds in a row that prove something
+	disturbed int // link.requeues at the start of the round
+	differing int // consecutive conclusive rounds with a mismatch
 }
 
-// batch compares one batch and judges what seems to differ in it.
+// verifyBatch compares one batch and rechecks the chunks that appear to differ.
 func (p *verification) batch(ctx context.Context, b *batch, v *Verified) error {
 	runs, err := p.look(ctx, b)
 	if err != nil {
@@ -46,14 +46,14 @@ func (p *verification) batch(ctx context.Context, b *batch, v *Verified) error {
 	return nil
 }
 
-// judge looks at suspects again and returns those that are still in doubt.
+// recheckSuspects compares the suspects again and returns those that still differ.
 //
-// What was forwarded before the peer was asked for a sum is in that sum, for the
-// question stands behind it in the stream. So a write may be in the live disk
-// and not in the sum for two reasons: QEMU forwards it only later, which touches
-// the chunk, or the range is in the compare (a discard), and then a round proves
-// nothing. A chunk that differs, and is not touched from before the look until a
-// while after it, differs for good.
+// The peer's hash includes every write forwarded before the hash request, because the request
+// follows those writes in the stream. A write can therefore be on the live disk but missing from
+// the hash for only two reasons: QEMU forwards it later, which touches the chunk, or the range is
+// queued for resync after a discard. In both cases the round is inconclusive. A chunk really
+// differs if it mismatches and stays untouched from before the comparison until forwardDelay after
+// it.
 func (p *verification) judge(ctx context.Context, suspects []*suspect, v *Verified) ([]*suspect, error) {
 	for _, s := range suspects {
 		s.disturbed = p.l.observe(s.watch)
@@ -85,7 +85,7 @@ func (p *verification) judge(ctx context.Context, suspects []*suspect, v *Verifi
 	return left, nil
 }
 
-// lookClosely says whether a chunk differs at every one of several looks.
+// alwaysDiffers reports whether a chunk differs in each of comparesPerRound comparisons.
 func (p *verification) lookClosely(ctx context.Context, chunk *batch) (differs bool, err error) {
 	for range looksPerRound {
 		runs, err := p.look(ctx, chunk)
@@ -96,7 +96,8 @@ func (p *verification) lookClosely(ctx context.Context, chunk *batch) (differs b
 	return true, nil
 }
 
-// count takes a round's outcome in: what nothing has written to is proved.
+// tallyRound records the outcome of a round. A suspect is confirmed after roundsToConfirm
+// consecutive rounds without a write or a resync.
 func (p *verification) count(left []*suspect, v *Verified) {
 	p.l.r.mu.Lock()
 	defer p.l.r.mu.Unlock()
@@ -110,7 +111,7 @@ func (p *verification) count(left []*suspect, v *Verified) {
 	}
 }
 
-// look compares a batch once.
+// compareOnce compares a batch once and returns the runs that differ.
 func (p *verification) look(ctx context.Context, b *batch) ([]run, error) {
 	buf := p.buf[:b.length]
 	call := p.l.request(b)
@@ -126,8 +127,8 @@ func (p *verification) look(ctx context.Context, b *batch) ([]run, error) {
 	}
 }
 
-// observe begins to record what is written to b, and returns the count of
-// disturbances so far, -1 if something is being compared now.
+// watchChunk starts recording the writes to b. It returns l.requeues, or -1 if a resync is in
+// progress.
 func (l *link) observe(b *batch) int {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()

@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// progressEvery is how often Changed is told about a compare.
+// progressInterval is how often OnChange is called during a resync.
 const progressEvery = 250 * time.Millisecond
 
-// keep runs the callbacks, one at a time and in order: Degrade never overtakes
-// an InSync under way.
+// callbackLoop runs the callbacks one at a time and in order, so Degrade never overtakes a running
+// InSync.
 func (r *Replicator) keep(ctx context.Context) {
 	const first, most = 50 * time.Millisecond, time.Second
-	pause := first // after a failed callback
+	pause := first // backoff after a failed callback
 	var told State
 	for ctx.Err() == nil {
 		told = r.tell(told)
@@ -26,7 +26,7 @@ func (r *Replicator) keep(ctx context.Context) {
 			pause = first
 			continue
 		}
-		// Not the kick: it may be rung by every guest write.
+		// Ignore r.wake here: every guest write may signal it, which would defeat the backoff.
 		select {
 		case <-ctx.Done():
 		case <-changed:
@@ -46,7 +46,7 @@ func (r *Replicator) sleep(ctx context.Context, wait time.Duration) {
 	}
 }
 
-// tell reports the state if it differs from what was told.
+// reportState calls OnChange if the state differs from last, and returns the current state.
 func (r *Replicator) tell(told State) State {
 	now := r.State()
 	now.Waiting = 0 // changes with every write
@@ -56,8 +56,8 @@ func (r *Replicator) tell(told State) State {
 	return now
 }
 
-// due is the callback to run now, or how long to wait for one; changed is closed
-// when the answer may be another.
+// nextCallback returns the callback to run now, or else how long to wait. changed is closed when
+// the result may have changed.
 func (r *Replicator) due(now time.Time) (call func(context.Context) error, wait time.Duration, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -81,8 +81,8 @@ func (r *Replicator) due(now time.Time) (call func(context.Context) error, wait 
 	return nil, time.Hour, changed
 }
 
-// announce calls InSync for a link whose compare is finished, once the peer keeps
-// nothing older any more.
+// declareInSync calls InSync for a link whose resync is complete, once the peer has released its
+// hold.
 func (r *Replicator) announce(l *link, round int) error {
 	ctx, cancel := context.WithTimeout(l.ctx, 10*time.Second)
 	defer cancel()
@@ -106,9 +106,9 @@ func (r *Replicator) announce(l *link, round int) error {
 	return nil
 }
 
-// mayCount takes the link's outdated back, if nothing was put into the work since:
-// from here on the replica may count, whatever becomes of InSync, and a lost link
-// needs a Degrade again.
+// clearOutdated clears the outdated flag and returns true, unless the link has changed or needs
+// another resync. From then on the replica may be eligible for failover even if InSync fails, so
+// losing the link requires a new Degrade.
 func (r *Replicator) mayCount(l *link, round int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -119,7 +119,7 @@ func (r *Replicator) mayCount(l *link, round int) bool {
 	return true
 }
 
-// degrade calls Degrade and lets the guest's writes go if it succeeded.
+// degrade calls Degrade and, if it succeeds, releases the stalled guest writes.
 func (r *Replicator) degrade(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.DegradeTimeout)
 	defer cancel()
@@ -136,8 +136,8 @@ func (r *Replicator) degrade(ctx context.Context) error {
 	return nil
 }
 
-// NoteOutdated says that the replica is durably outdated, as after a Degrade; it does
-// nothing with a link, whose loss needs one of its own.
+// SetOutdated records that the replica is durably outdated, as after a successful Degrade. It does
+// nothing while a link is up, because losing that link requires its own Degrade.
 func (r *Replicator) NoteOutdated() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -7,10 +7,10 @@ import (
 	"vmctl/snapshot/ledger"
 )
 
-// The work is the owner's out-of-sync map while a replicator runs. It is loaded from the ledger,
-// and recorded there before the ledger is stored.
+// While a replicator runs, its resync bitmap is the owner's out-of-sync map. The bitmap is loaded
+// from the ledger, and copied back before the ledger is stored.
 
-// bind tells the ledger the disks, and returns its out-of-sync map.
+// bindLedger registers the disks with the ledger and returns the ledger's out-of-sync map.
 func (r *Replicator) bind() ledger.Maps {
 	sizes := map[string]int64{}
 	for _, d := range r.opts.Disks {
@@ -19,7 +19,7 @@ func (r *Replicator) bind() ledger.Maps {
 	return r.opts.Ledger.Bind(sizes)
 }
 
-// add puts maps into the work; r.mu is held.
+// addDirty adds maps to the resync bitmap. r.mu must be held.
 func (r *Replicator) add(differs ledger.Maps) (added int64, err error) {
 	for i, d := range r.opts.Disks {
 		for s := range differs[d.Name].Spans(d.Size) {
@@ -30,7 +30,7 @@ func (r *Replicator) add(differs ledger.Maps) (added int64, err error) {
 	return added, err
 }
 
-// outOfSync returns the work as maps; r.mu is held.
+// outOfSync returns the resync bitmap as ledger maps. r.mu must be held.
 func (r *Replicator) outOfSync() ledger.Maps {
 	maps := ledger.Maps{}
 	for i, d := range r.work.disks {
@@ -38,7 +38,7 @@ func (r *Replicator) outOfSync() ledger.Maps {
 			break
 		}
 		var s ledger.Set
-		var from, to int64 // a run of chunks that is not added yet
+		var from, to int64 // the current run of chunks, not yet added
 		for n, word := range d.dirty {
 			for word != 0 {
 				bit := bits.TrailingZeros64(word)
@@ -57,7 +57,7 @@ func (r *Replicator) outOfSync() ledger.Maps {
 	return maps
 }
 
-// wrote records a write of the guest at its position in the stream; r.mu is held.
+// recordWrite records a guest write at its position in the stream. r.mu must be held.
 func (r *Replicator) wrote(disk int, off, length int64) {
 	if r.opts.Ledger != nil {
 		r.opts.Ledger.Wrote(r.opts.Disks[disk].Name, off, length)
@@ -74,7 +74,7 @@ func (r *Replicator) dropGeneration(reason string) error {
 	return r.opts.Ledger.Distrust(reason)
 }
 
-// Record gives the ledger the current out-of-sync map. It does no I/O.
+// UpdateLedger copies the current out-of-sync map to the ledger. It does no I/O.
 func (r *Replicator) Record() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -88,21 +88,21 @@ func (r *Replicator) names() (names []string) {
 	return names
 }
 
-// Unmirror is called before the mirrors are stopped or started, while there is no link. Until
-// Remirror, only QEMU's dirty bitmaps know what the guest writes.
+// Unmirror must be called before the mirrors are stopped or started, while there is no link. Until
+// Remirror, only QEMU's dirty bitmaps track the guest's writes.
 func (r *Replicator) Unmirror() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.loaded, r.mirrored = false, false
-	r.doubt = r.doubt || r.newest != nil // writes may go past one mirror and not another
+	r.doubt = r.doubt || r.newest != nil // writes may bypass only some of the mirrors
 	for i := range r.expected {
 		r.expected[i] = true
 	}
 	return r.work.file.suspend()
 }
 
-// Remirror is called when new mirrors run, with the dirty bitmaps that were read after their
-// start. A disk without a bitmap is compared completely.
+// Remirror must be called once new mirrors are running, with the dirty bitmaps read after they
+// started. A disk without a bitmap gets a full resync.
 func (r *Replicator) Remirror(written ledger.Maps) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -116,7 +116,8 @@ func (r *Replicator) Remirror(written ledger.Maps) error {
 	return r.work.file.resume(&r.work, r.replica)
 }
 
-// KeepMirrors is Remirror for the intact mirrors of an earlier agent, whose dirty map was loaded.
+// AdoptMirrors replaces Remirror when a previous agent's mirrors are intact and its dirty map was
+// loaded.
 func (r *Replicator) KeepMirrors(written ledger.Maps) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

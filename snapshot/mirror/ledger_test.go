@@ -19,7 +19,7 @@ const ledgerDiskSize = 8 << 20
 type pair struct {
 	*rig
 	ownerDir string
-	book     *ledger.Ledger // the owner's
+	book     *ledger.Ledger // the owner's ledger
 }
 
 func openLedger(dir, boot string) *ledger.Ledger {
@@ -47,7 +47,8 @@ func (p *pair) startPeer(boot string) {
 	p.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: p.replicas, Identity: p.identity, Ledger: openLedger(p.dir, boot)}, quiet())
 }
 
-// startGuest starts a new agent and a new QEMU, which writes the first byte of some chunks before its mirrors run.
+// startGuest simulates a new agent and a new QEMU, which writes the first byte of the chunks in
+// early before its mirrors run.
 func (p *pair) startGuest(early []int64) {
 	p.book = openLedger(p.ownerDir, "boot")
 	must(p.t, p.book.BeginRun())
@@ -71,7 +72,7 @@ func (p *pair) writeChunk(chunk int64) {
 	must(p.t, p.write(0, bytes.Repeat([]byte{0xdd}, 512), chunk*chunkSize))
 }
 
-// resyncs attaches a link, and checks how much the resync compares and why.
+// expectResync attaches a link, and checks how much the resync compares and why.
 func (p *pair) resyncs(want int64, reason string) {
 	p.t.Helper()
 	says, err := p.receiver.Describe()
@@ -82,7 +83,7 @@ func (p *pair) resyncs(want int64, reason string) {
 	link, receiver := p.owner, p.receiver
 	p.parting.Go(func() { c.lost <- link.Attach(context.Background(), owner, says) })
 	p.parting.Go(func() { c.parted <- receiver.Serve(context.Background(), c.peer) })
-	time.Sleep(2 * time.Second) // on the fake clock: the hole scan and the first generation settle
+	time.Sleep(2 * time.Second) // fake time, for the hole scan and the first generation
 	s := settled(p.rig, InSync)
 	if s.Total != want || !strings.Contains(s.Reason, reason) {
 		p.t.Errorf("the resync compared %d bytes, want %d; its reason is %q, want %q", s.Total, want, s.Reason, reason)
@@ -120,7 +121,7 @@ func TestLedgerBoundsTheResync(t *testing.T) {
 			p.resyncs(chunkSize, "")
 		},
 		"a crash without an activity log compares everything": func(p *pair) {
-			p.live[1].set([]byte{0xcc}, 0) // QEMU ends between its local write and the mirror
+			p.live[1].set([]byte{0xcc}, 0) // QEMU dies between its local write and the mirror write
 			p.stopGuest(false)
 			p.startGuest(nil)
 			p.resyncs(2*ledgerDiskSize, "ledger is missing or was invalidated")

@@ -11,23 +11,23 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// frame is a message on its way to the peer.
+// frame is a message queued for the peer.
 type frame struct {
 	kind wire.Kind
 	body any
 }
 
-// pending waits for the acknowledgement of a frame.
+// pendingAck tracks a frame until it is acknowledged or its link is lost.
 type pending struct {
 	id    uint64
 	since time.Time
-	done  chan struct{}    // closed when acked or lost; nil: over is called then
-	acked bool             // read after done
-	over  func(acked bool) // without r.mu
+	done  chan struct{}    // closed on ack or loss; if nil, onDone is called instead
+	acked bool             // valid once done is closed
+	over  func(acked bool) // called without r.mu
 }
 
-// end says to whoever waits that it is over; what it returns, if anything, is to be
-// called without r.mu, which is held.
+// complete records the outcome and wakes the waiter. r.mu must be held. The caller must run the
+// returned callback, if any, after releasing r.mu.
 func (p *pending) end(acked bool) func(bool) {
 	p.acked = acked
 	if p.done != nil {
@@ -36,68 +36,68 @@ func (p *pending) end(acked bool) func(bool) {
 	return p.over
 }
 
-// link is one stream to the peer, from Attach to its end. Fields below the
-// blank line are guarded by Replicator.mu: putting a frame into the queue under
-// it makes the order of the stream.
+// link is one replication stream to the peer, for the duration of an Attach call. The fields below
+// the blank line are guarded by Replicator.mu. Frames are queued under that lock, which defines the
+// stream order.
 type link struct {
 	r      *Replicator
 	stream Stream
 	peer   Peer
-	ctx    context.Context // ends with the link; its cause says why
+	ctx    context.Context // canceled when the link ends, with the reason as its cause
 	lose   context.CancelCauseFunc
-	over   chan struct{} // closed when every goroutine has ended
-	wake   chan struct{} // for the sender
-	idle   chan struct{} // wakes workers
+	over   chan struct{} // closed when all goroutines have exited
+	wake   chan struct{} // wakes sendLoop
+	idle   chan struct{} // wakes the resync workers
 
 	queue    []frame
-	busy     bool       // somebody sends what was at the head of it
-	calm     sync.Cond  // told when busy ends
-	pending  []*pending // in order of id
+	busy     bool       // a goroutine is sending frames
+	calm     sync.Cond  // signaled when sending becomes false
+	pending  []*pending // ordered by id
 	lastID   uint64
 	acked    uint64
-	heard    time.Time // when the peer last said something
+	heard    time.Time // time of the peer's last message
 	requests map[uint64]*hashCall
 	lastCall uint64
-	batches  map[*batch]struct{} // being examined
-	round    int                 // full compares asked for
-	began    time.Time           // the compare of this round
-	full     bool                // it is one of everything
-	goal     int64               // bytes that it is about
-	allowed  time.Time           // when the next batch may be begun, with a Rate
+	batches  map[*batch]struct{} // batches being compared
+	round    int                 // number of full resyncs requested
+	began    time.Time           // start of this round's resync
+	full     bool                // the resync covers all disks completely
+	goal     int64               // bytes that the resync covers
+	allowed  time.Time           // earliest start of the next batch
 	ready    bool                // InSync returned nil for this round
 	sent     int64
-	differed []Range // what was sent, the first ones
-	skipped  int64   // bytes of goal that were holes on both hosts
-	reason   string  // why whole disks are compared
+	differed []Range // the first maxRanges ranges sent
+	skipped  int64   // part of resyncBytes that was a hole on both hosts
+	reason   string  // why a full resync is needed
 
-	renew       chan struct{} // asks for a new generation
-	established chan struct{} // closed after the first attempt at one
+	renew       chan struct{} // requests a new generation
+	established chan struct{} // closed after the first attempt at a generation
 	accepted    chan string   // generations that the peer has stored
 
-	lastWhole uint64        // question of settleWhole
-	settling  uint64        // the one that is open; 0: none
-	settled   chan struct{} // closed when it is answered
+	lastWhole uint64        // ID of the last Consistent sent
+	settling  uint64        // ID of the unanswered Consistent, or 0
+	settled   chan struct{} // closed when the reply arrives
 
-	watched    map[*batch]struct{} // chunks that a Verify has doubts about; nil: none is under way
-	disturbed  int                 // times that something was put into the compare
-	distrusted bool                // a Verify found a difference
+	watched    map[*batch]struct{} // chunks that Verify suspects; nil if no Verify is running
+	disturbed  int                 // number of times that chunks were queued for resync
+	distrusted bool                // Verify confirmed a difference
 }
 
-// Peer is what the peer said of its replica before the stream. The zero Peer is
-// one that says nothing.
+// PeerInfo is what the peer reports about its replica before a stream opens. The zero value
+// describes a peer that reports nothing.
 type Peer struct {
-	Replica []byte // its Identity
-	Holds   bool   // it takes Hold and Whole
-	Holes   bool   // it answers HoleRequest
-	// Ledger is nil if the peer has none, and takes no Propose.
+	Replica []byte // the replica's Identity
+	Holds   bool   // the peer accepts Hold and Consistent
+	Holes   bool   // the peer answers HoleRequest
+	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindPropose.
 	Ledger *ledger.Report
 }
 
-// Attach runs the replication over stream until it is lost, ctx ends or a newer
-// stream is attached; it returns why, never nil. It closes the stream. Attach
-// only when every disk's mirror job runs: the compare starts at once.
+// Attach replicates over stream until the stream fails, ctx is canceled or a newer stream is
+// attached. It closes the stream and always returns a non-nil error with the reason. The resync
+// starts immediately, so call Attach only when the mirror jobs of all disks are running.
 func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error {
-	if r.opts.Ledger != nil { // else install may flush the images while it blocks the guest's writes
+	if r.opts.Ledger != nil { // otherwise install may flush the images while guest writes are blocked
 		if err := r.opts.Ledger.SavePromotion(); err != nil {
 			stream.Close()
 			return err
@@ -109,7 +109,7 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error
 		return err
 	}
 	r.mu.Lock()
-	goal := l.goal // a mirror that connects now changes it
+	goal := l.goal // a connecting mirror may change it
 	r.mu.Unlock()
 	r.log.Info("replication link attached", "epoch", r.opts.Epoch, "compare", goal)
 	var running sync.WaitGroup
@@ -136,15 +136,15 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error
 	r.release(l)
 	close(l.over)
 	level := slog.LevelWarn
-	if ctx.Err() != nil { // by this node's will
+	if ctx.Err() != nil { // this node ended the link on purpose
 		level = slog.LevelInfo
 	}
 	r.log.Log(context.WithoutCancel(ctx), level, "replication link ended", "reason", reason)
 	return fmt.Errorf("replication link of %s: %w", r.opts.Guest, reason)
 }
 
-// install makes the link the present one, after the end of the one before: what
-// its workers leave of the work must be there when the new ones look.
+// install creates a link and makes it current. It first ends the previous link and waits for it,
+// because the old workers must requeue their batches before the new workers start.
 func (r *Replicator) install(ctx context.Context, stream Stream, peer Peer) (*link, error) {
 	l := &link{
 		r: r, stream: stream, peer: peer, over: make(chan struct{}), wake: make(chan struct{}, 1),
@@ -199,7 +199,7 @@ func (l *link) isOver() bool {
 	}
 }
 
-// detach stops new frames from going to l.
+// detach stops routing new frames to l.
 func (r *Replicator) detach(l *link) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -209,8 +209,8 @@ func (r *Replicator) detach(l *link) {
 	}
 }
 
-// release lets those that wait for an acknowledgement over l go. Nobody uses their
-// data any more: the sender has ended, and so has who was sending in its place.
+// failPending wakes all writes that wait for an ack on l. Their buffers are no longer in use:
+// sendLoop has exited, and failPending waits for any inline send.
 func (r *Replicator) release(l *link) {
 	r.mu.Lock()
 	for l.busy {
@@ -229,7 +229,7 @@ func (r *Replicator) release(l *link) {
 	}
 }
 
-// phase is what the link has reached; r.mu is held.
+// phase returns the link's replication phase. r.mu must be held.
 func (l *link) phase() Phase {
 	if l.ready && l.r.work.finished() && !l.distrusted {
 		return InSync
@@ -237,7 +237,7 @@ func (l *link) phase() Phase {
 	return Resync
 }
 
-// push puts a frame at the end of the stream; r.mu is held.
+// push appends a frame to the send queue. r.mu must be held.
 func (l *link) push(f frame) {
 	l.queue = append(l.queue, f)
 	l.wakeSender()
@@ -250,8 +250,8 @@ func (l *link) wakeSender() {
 	}
 }
 
-// await takes the next id for a frame that the peer acknowledges, which the
-// caller pushes before it lets go of r.mu.
+// expectAck allocates the next frame ID and registers its pending ack. The caller must push the
+// frame before releasing r.mu.
 func (l *link) await(since time.Time) *pending {
 	l.lastID++
 	p := &pending{id: l.lastID, since: since, done: make(chan struct{})}
@@ -259,8 +259,8 @@ func (l *link) await(since time.Time) *pending {
 	return p
 }
 
-// put pushes a write (data nil: zeroes), in several frames if it is long, and
-// returns what waits for the last; r.mu is held.
+// pushWrite queues a write, split into frames of at most maxData bytes; nil data writes zeroes. It
+// returns the pending ack of the last frame. r.mu must be held.
 func (l *link) put(disk int, off, length int64, data []byte, since time.Time) *pending {
 	if data == nil {
 		p := l.await(since)

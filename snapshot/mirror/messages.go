@@ -10,8 +10,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Kinds of frames on a replication stream. Hello to HashRequest go from the owner
-// to the peer, HashReply to Error come back.
+// Frame kinds of a replication stream. The owner sends KindHello through KindHashRequest, and the
+// peer sends KindHashReply through KindError.
 const (
 	KindHello wire.Kind = 32 + iota
 	KindWrite
@@ -22,55 +22,55 @@ const (
 	KindAck
 	KindError
 	KindHold  // from the owner
-	KindWhole // from the owner, and back
+	KindWhole // from the owner; echoed by the peer
 	KindHoleRequest
 	KindHoleReply
 	KindPropose  // from the owner: a ledger.Proposal
-	KindAccepted // its answer
+	KindAccepted // the reply to KindPropose
 )
 
-// Stream is one ordered connection between owner and peer; wire.Conn is one.
-// Close unblocks Send and Receive.
+// Stream is an ordered connection between owner and peer, such as a wire.Conn. Close must unblock
+// Send and Receive.
 type Stream interface {
 	Send(kind wire.Kind, body any) error
 	Receive() (wire.Kind, []byte, error)
 	Close() error
 }
 
-// errMessage means a frame that cannot be decoded or makes no sense.
+// errMessage means that a frame cannot be decoded or violates the protocol.
 var errMessage = errors.New("bad replication message")
 
 const (
 	// chunkSize is the unit of comparison in bytes.
 	chunkSize = undo.ChunkSize
-	// maxData bounds the data of one Write; longer guest writes are split.
+	// maxData limits the data in one Write. Larger guest writes are split.
 	maxData = 1 << 20
-	// maxHashes bounds the chunks of one HashRequest.
+	// maxHashes limits the number of chunks in one HashRequest.
 	maxHashes = 1024
 )
 
-// DiskInfo names a disk and its size in bytes. A message names a disk by its
-// place in Hello.Disks.
+// DiskInfo holds a disk's name and its size in bytes. Other messages refer to a disk by its index
+// in Hello.Disks.
 type DiskInfo struct {
 	Name string
 	Size int64
 }
 
-// Hello opens a stream. Replica is the identity that the owner takes the replica
-// for; empty: any. Holds says that the owner sends Hold and Whole, of which owners
-// of the version before know nothing.
+// Hello opens a stream. Replica is the replica identity that the owner expects, or empty to accept
+// any. Holds is set if the owner sends Hold and Consistent, which owners running the previous
+// release do not.
 type Hello struct {
 	Guest   string
 	Epoch   uint64
 	Disks   []DiskInfo
 	Replica []byte `msgpack:",omitempty"`
 	Holds   bool   `msgpack:",omitempty"`
-	// Generation is the one that the owner's ledger shares with the replica's; empty: none.
+	// Generation is the generation shared by the owner's and the replica's ledgers, or empty if
+	// there is none.
 	Generation string `msgpack:",omitempty"`
 }
 
-// Write stores Data at Offset. Id rises by one with every Write, Zero and
-// Marker of a stream.
+// Write stores Data at Offset. ID increases by one with every Write, Zero and Marker in a stream.
 type Write struct {
 	Disk   uint32
 	ID     uint64
@@ -86,28 +86,28 @@ type Zero struct {
 	Length int64
 }
 
-// Marker cuts all disks at this place of the stream.
+// Marker names this position in the stream as a point to which all disks can be rolled back.
 type Marker struct {
 	ID       uint64
 	Sequence uint64
 }
 
-// HashRequest asks for the sums of Count chunks from Offset, the last one cut
-// off at the end of the disk. It is answered out of order with writes.
+// HashRequest asks for the hashes of Count chunks starting at Offset. The last chunk is truncated
+// at the end of the disk. The peer replies asynchronously, and may apply later writes first.
 type HashRequest struct {
 	Disk   uint32
-	ID     uint64 // of requests, a count of its own
+	ID     uint64 // numbered separately from writes
 	Offset int64
 	Count  uint32
 }
 
-// HashReply answers the HashRequest with the same ID: 16 bytes for each chunk.
+// HashReply answers the HashRequest with the same ID. Sums holds 16 bytes per chunk.
 type HashReply struct {
 	ID   uint64
 	Sums []byte
 }
 
-// HoleRequest asks which parts of a range are holes. Its ID counts with those of HashRequest.
+// HoleRequest asks which parts of a range are holes. It shares its ID sequence with HashRequest.
 type HoleRequest struct {
 	Disk   uint32
 	ID     uint64
@@ -115,41 +115,43 @@ type HoleRequest struct {
 	Length int64
 }
 
-// HoleReply has the start and the end of each hole, in ascending order. It may leave holes out.
+// HoleReply lists the start and end offset of each hole in ascending order. The list may be
+// incomplete.
 type HoleReply struct {
 	ID    uint64
 	Holes []int64
 }
 
-// Accepted says that the replica is flushed up to a proposal, and has stored its generation.
+// Accepted reports that the replica has flushed all writes before a proposal and stored the
+// proposed generation.
 type Accepted struct {
 	Generation string
 }
 
-// Ack says that everything up to ID was applied.
+// Ack reports that all frames up to ID were applied.
 type Ack struct {
 	ID uint64
 }
 
-// Hold begins a resync: what follows makes of the disks, for a time, what the
-// guest never had. With Keep the replica keeps the content that it has now, if that
-// is whole; without, what it has is not to be relied on, but what it keeps already is.
+// Hold starts a resync, during which the replica is inconsistent. With Keep, the replica preserves
+// its current content if that content is consistent. Without Keep, the current content is not
+// trustworthy, but an existing hold remains valid.
 type Hold struct {
 	Keep bool
 }
 
-// Whole ends it: at this place of the stream the content is whole. It comes back
-// with its ID when that is durable, and nothing older is kept any more.
+// Consistent ends a resync: the replica is consistent at this position in the stream. The peer
+// echoes the message once the content is durable and the hold is released.
 type Whole struct {
 	ID uint64
 }
 
-// Failure is the peer's last word before it ends a stream.
+// Failure carries the peer's reason for ending a stream.
 type Failure struct {
 	Text string
 }
 
-// EncodeMsgpack writes the fields as an array, as decodeWrite reads them.
+// EncodeMsgpack encodes the fields as the array that decodeWrite expects.
 func (w *Write) EncodeMsgpack(to *msgpack.Encoder) error {
 	return errors.Join(
 		to.EncodeArrayLen(4),
@@ -160,7 +162,7 @@ func (w *Write) EncodeMsgpack(to *msgpack.Encoder) error {
 	)
 }
 
-// decode reads a message other than Write.
+// decode decodes any message other than Write.
 func decode(body []byte, into any) error {
 	if err := wire.Decode(body, into); err != nil {
 		return fmt.Errorf("%w: %T: %w", errMessage, into, err)

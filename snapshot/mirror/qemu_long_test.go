@@ -13,10 +13,10 @@ func TestQemuLinkCutAndReattached(t *testing.T) {
 	p := startProtected(t)
 	random := rand.New(rand.NewPCG(1, 1))
 	c := p.attach()
-	p.scribble(random, 20) // during the first copy
+	p.scribble(random, 20) // during the initial sync
 	p.waitInSync()
 	p.scribble(random, 40)
-	p.waitInSync() // what was discarded is compared
+	p.waitInSync() // discarded ranges are resynced
 	p.mustBeSame()
 	must(t, p.owner.Mark(t.Context(), 1))
 	must(t, p.receiver.WaitMark(t.Context(), 1))
@@ -24,12 +24,12 @@ func TestQemuLinkCutAndReattached(t *testing.T) {
 	must(t, err)
 	p.scribble(random, 20)
 	c.cut()
-	p.scribble(random, 20) // the first of them outdates the replica
+	p.scribble(random, 20) // the first write outdates the replica
 	if p.degraded.Load() != 1 || !p.owner.State().Outdated {
 		t.Errorf("Degrade succeeded %d times, state %+v", p.degraded.Load(), p.owner.State())
 	}
 	p.attach()
-	p.scribble(random, 30) // during the compare
+	p.scribble(random, 30) // during the resync
 	p.scribble(random, 10)
 	p.waitInSync()
 	p.mustBeSame()

@@ -22,8 +22,8 @@ import (
 
 const qemuDisk = 32 << 20
 
-// machine is a QEMU that never runs its guest; its disk is written through the
-// monitor, as the guest's device would.
+// machine is a QEMU without a guest OS. Tests write to its disk through the monitor, using the
+// guest device's block backend.
 type machine struct {
 	t     *testing.T
 	dir   string
@@ -90,7 +90,7 @@ func (m *machine) io(command string) {
 	}
 }
 
-// protect attaches the mirror, then exports the disk for the compare.
+// protect starts the mirror, then exports the disk for the resync.
 func (m *machine) protect(socket string) {
 	m.t.Helper()
 	m.qmp("blockdev-add", fmt.Sprintf(`{"driver":"nbd","node-name":"t0","server":{"type":"unix","path":%q},"export":"d0","reconnect-delay":10,"discard":"unmap"}`, socket))
@@ -101,7 +101,7 @@ func (m *machine) protect(socket string) {
 
 func (m *machine) export() string { return filepath.Join(m.dir, "exp") }
 
-// scribble writes at random through the guest's device.
+// writeRandom issues random writes and discards through the guest's device.
 func (m *machine) scribble(random *rand.Rand, times int) {
 	m.t.Helper()
 	for range times {
@@ -127,18 +127,18 @@ func eventually(t *testing.T, what string, done func() bool) {
 	}
 }
 
-// silence is how long a write waits for a peer that is silent: what takes less time
-// did not wait for one.
+// testAckTimeout is how long a write waits for a silent peer. A faster write did not wait for the
+// timeout.
 const silence = time.Second
 
-// protected is a machine with both sides of its replication.
+// protected is a machine with a Replicator and a Receiver.
 type protected struct {
 	*machine
 	owner    *Replicator
 	receiver *Receiver
 	replica  *undo.Disk
 	socket   string
-	allow    atomic.Bool // Degrade succeeds
+	allow    atomic.Bool // whether Degrade succeeds
 	degraded atomic.Int32
 }
 
@@ -156,7 +156,7 @@ func startProtected(t *testing.T) *protected {
 	return p
 }
 
-// serve starts the owner's side, as the agent does; its return ends it.
+// serve starts the Replicator as the agent does, and returns a function that stops it.
 func (p *protected) serve() (stop func()) {
 	p.t.Helper()
 	var err error
@@ -195,7 +195,7 @@ func (p *protected) serve() (stop func()) {
 	return stop
 }
 
-// attach connects both sides over a real socket.
+// attach connects owner and peer over a TCP socket.
 func (p *protected) attach() *connection {
 	p.t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -217,7 +217,7 @@ func (p *protected) waitInSync() {
 	eventually(p.t, "in sync", func() bool { return p.owner.State().Phase == InSync })
 }
 
-// mustBeSame compares the image files of the guest and the replica.
+// mustBeSame fails the test if the guest's image and the replica differ.
 func (p *protected) mustBeSame() {
 	p.t.Helper()
 	want, err := os.ReadFile(p.image)
@@ -253,13 +253,13 @@ func TestQemuSilentPeer(t *testing.T) {
 	p.mustBeSame()
 }
 
-// The agent restarts: QEMU waits for it and sends again what was not answered.
+// QEMU waits for a restarting agent and resends the unanswered writes.
 func TestQemuOutlivesTheAgent(t *testing.T) {
 	p := startProtected(t)
 	p.attach()
 	p.waitInSync()
 	p.io("write -P 1 0 1M")
-	p.owner.close() // writes get no answer any more
+	p.owner.close() // writes are no longer answered
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -280,9 +280,9 @@ func TestQemuOutlivesTheAgent(t *testing.T) {
 	}
 }
 
-// `stop` drains: QEMU then answers no reads of the export until the mirror's
-// writes are acknowledged. A compare under way must not be waited for: whoever does
-// waits until the peer counts as silent and Degrade is called.
+// QMP stop drains I/O, and QEMU then serves no export reads until the mirror's writes are
+// acknowledged. Those writes must not wait for a running resync, or they would block until the peer
+// times out and Degrade is called.
 func TestQemuStopsQuicklyDuringTheCompare(t *testing.T) {
 	p := startProtected(t)
 	p.attach()

@@ -15,70 +15,71 @@ import (
 )
 
 var (
-	// errStopped means that Stop was called: the replica takes nothing more.
+	// errStopped means that the stream may no longer write, because Stop was called or a newer
+	// stream replaced it.
 	errStopped = errors.New("replica takes no more writes")
-	// errStaleEpoch refuses an owner of an earlier epoch.
+	// errStaleEpoch rejects an owner from an earlier epoch.
 	errStaleEpoch = errors.New("owner's epoch is stale")
-	// errOtherDisks refuses an owner whose guest or disks are not the replica's.
+	// errDiskMismatch rejects an owner whose guest or disks do not match the replica.
 	errOtherDisks = errors.New("owner's disks are not those of the replica")
-	// errOtherReplica refuses an owner who takes the replica for what it is not.
+	// errIdentityMismatch rejects an owner that expects another replica identity.
 	errOtherReplica = errors.New("replica is not the one that the owner knows")
-	// errSilentOwner ends the stream of an owner whose host may be off.
+	// errSilentOwner ends the stream of an owner whose host may be down.
 	errSilentOwner = errors.New("owner is silent")
-	// ErrLinkLost ends WaitMark when no stream can bring the marker any more.
+	// ErrLinkLost is returned by WaitMark when there is no stream that could deliver the marker.
 	ErrLinkLost = errors.New("replication link is lost")
 )
 
-// ReceiverOptions describe a replica.
+// ReceiverOptions configure a Receiver.
 type ReceiverOptions struct {
 	Guest      string
-	Epoch      uint64                // least epoch an owner must have
-	Disks      map[string]*undo.Disk // all disks of the guest, by name; stay the caller's
-	FlushEvery time.Duration         // longest time a write stays only in memory (1 s)
-	Identity   *Identity             // nil: none, every owner compares everything
-	Ledger     *ledger.Ledger        // nil: none; it needs an Identity
-	HoldLimit  int64                 // bytes that holding an older content may take; 0: a quarter of the disks'
-	// Silent is when the owner's node fell silent last; the zero Time, or nil: it is not
-	// known to have been.
+	Epoch      uint64                // lowest epoch accepted from an owner
+	Disks      map[string]*undo.Disk // all disks of the guest by name; the caller closes them
+	FlushEvery time.Duration         // longest time that a write stays unflushed (default 1 s)
+	Identity   *Identity             // if nil, every owner does a full resync
+	Ledger     *ledger.Ledger        // optional; requires Identity
+	HoldLimit  int64                 // size limit of the hold logs in bytes (default: 1/4 of the disks)
+	// OwnerSilentSince, if set, returns when the owner's node last became unreachable, or the zero
+	// Time if no such time is known.
 	Silent func() time.Time
-	// Heard is when the owner's node was heard last, by whatever connection; nil: nobody
-	// knows, and a stream is ended by the network alone.
+	// OwnerLastSeen, if set, returns when the owner's node was last heard on any connection.
+	// Without it, only a network error ends the stream of a dead owner.
 	Heard func() time.Time
-	// Resynced, if set, is called once, when the first resync is complete. Until then writes
-	// wait in batches for the disks' strict retention.
+	// OnResynced, if set, is called once, when the first resync completes. Until then writes are
+	// batched, because the disks' strict retention logs must be synced first.
 	Resynced func() error
-	// Noted, if set, is told what people should know; kind is the word for it.
+	// OnEvent, if set, receives events for the operator, with their event kind.
 	Noted func(kind, text string)
 }
 
-// Receiver is the peer's side for one guest. It outlives streams: each Serve
-// takes the place of the one before.
+// Receiver applies the replicated writes of one guest on the peer. It outlives streams: each Serve
+// call replaces the previous one.
 type Receiver struct {
 	opts ReceiverOptions
 	log  *slog.Logger
 
-	// mu is held for each write to a disk, so that nothing lands after Stop or
-	// a newer Serve has taken it.
+	// mu is held during each disk write, so that no write lands after Stop or a newer Serve has
+	// taken the lock.
 	mu         sync.Mutex
-	generation uint64 // of the stream that may write
-	stream     Stream // nil: none
+	generation uint64 // identifies the stream that may write
+	stream     Stream // nil if there is none
 	stopped    bool
-	epoch      uint64 // newest an owner had
+	epoch      uint64 // highest epoch seen from an owner
 	marked     bool
-	mark       uint64        // newest marker of all disks
-	changed    chan struct{} // closed and made anew when stream, stopped or mark change
+	mark       uint64        // newest marker set on all disks
+	changed    chan struct{} // closed and replaced when stream, stopped or mark changes
 	dirty      bool          // written since the last flush began
-	holding    bool          // the disks hold an older content
-	retaining  bool          // Resynced is still to be called
-	turn       uint64        // how many Holds have come
+	holding    bool          // the disks have a hold
+	retaining  bool          // OnResynced has yet to be called
+	turn       uint64        // number of Hold messages received
 
-	heard atomic.Int64 // wall clock of the last frame, ns since 1970
+	heard atomic.Int64 // arrival time of the last frame, in Unix ns
 
-	turning sync.Mutex // held while holding changes; before mu
-	syncing sync.Mutex // one Sync at a time, with what becomes of its failure
+	turning sync.Mutex // held while holding changes; taken before mu
+	syncing sync.Mutex // serializes Sync, including its failure handling
 }
 
-// NewReceiver makes a Receiver; nothing happens before Serve.
+// NewReceiver returns a Receiver that is idle until Serve is called.
 func NewReceiver(opts ReceiverOptions, log *slog.Logger) *Receiver {
 	setDefault(&opts.FlushEvery, time.Second)
 	r := &Receiver{opts: opts, epoch: opts.Epoch, log: log.With("guest", opts.Guest), changed: make(chan struct{}), retaining: opts.Resynced != nil}
@@ -88,9 +89,8 @@ func NewReceiver(opts ReceiverOptions, log *slog.Logger) *Receiver {
 	return r
 }
 
-// Stop refuses all frames from now on, also those that are already received.
-// When it has returned, nothing writes to the disks any more, and the caller may
-// roll them back. Serve ends soon.
+// Stop rejects all further frames, including those already received. Once Stop returns, nothing
+// writes to the disks, and the caller may roll them back. Serve returns shortly afterwards.
 func (r *Receiver) Stop() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -103,8 +103,8 @@ func (r *Receiver) Stop() {
 	r.broadcast()
 }
 
-// Sync makes everything applied so far durable, undo logs before data. What is
-// lost when that fails nobody knows: the replica is another one from then on.
+// Sync makes all applied writes durable, undo logs before data. A failed sync may have lost any of
+// those writes, so it gives the replica a new identity.
 func (r *Receiver) Sync() error {
 	r.syncing.Lock()
 	defer r.syncing.Unlock()
@@ -122,8 +122,8 @@ func (r *Receiver) Sync() error {
 	return nil
 }
 
-// WaitMark waits until marker sequence is set on all disks. ErrLinkLost when
-// there is no stream that could bring it.
+// WaitMark waits until the marker with this sequence number is set on all disks. It returns
+// ErrLinkLost if there is no stream that could deliver the marker.
 func (r *Receiver) WaitMark(ctx context.Context, sequence uint64) error {
 	for {
 		r.mu.Lock()
@@ -150,7 +150,8 @@ func (r *Receiver) WaitMark(ctx context.Context, sequence uint64) error {
 	}
 }
 
-// spoilt is for an error that leaves the content of a disk unknown.
+// invalidateContent handles an error that leaves a disk's content unknown, by invalidating the
+// ledger and renewing the identity.
 func (r *Receiver) spoilt(err error) error {
 	if errors.Is(err, undo.ErrClosed) {
 		return err
@@ -161,8 +162,8 @@ func (r *Receiver) spoilt(err error) error {
 	return errors.Join(err, r.opts.Identity.Renew())
 }
 
-// rest makes everything durable after a stream has ended, and keeps that so it is
-// known after a boot of this host, unless another stream is about to write.
+// markClean flushes the disks after a stream has ended and marks the replica clean, so that its
+// identity survives a reboot. It does not mark the replica if another stream is about to write.
 func (r *Receiver) rest(since uint64) error {
 	if err := r.Sync(); err != nil {
 		return err
@@ -170,9 +171,9 @@ func (r *Receiver) rest(since uint64) error {
 	return r.opts.Identity.Rest(since, r.followedUntil(time.Now()))
 }
 
-// followedUntil is the last moment at which the disks are known to have been the
-// guest's: now, or when the owner fell silent. A link that is cut ends much later, and
-// often not before the owner is heard again; he has gone on without it meanwhile.
+// currentUntil returns the last time at which the replica is known to have matched the guest's
+// disks: now, or the time when the owner fell silent. A broken link is detected much later, often
+// only when the owner is reachable again, and the guest has run without replication in between.
 func (r *Receiver) followedUntil(now time.Time) time.Time {
 	if r.opts.Silent == nil {
 		return now
@@ -183,7 +184,7 @@ func (r *Receiver) followedUntil(now time.Time) time.Time {
 	}
 	if frame := time.Unix(0, r.heard.Load()); frame.After(silent) {
 		if frame.Sub(silent) > lastWords {
-			return now // it fell silent earlier, and was heard since
+			return now // the owner has sent frames since that silence
 		}
 		silent = frame
 	}
@@ -193,22 +194,21 @@ func (r *Receiver) followedUntil(now time.Time) time.Time {
 	return now
 }
 
-// lastWords is within what time the last frame and the last heartbeat of an owner come
-// that falls silent.
+// silenceTolerance is the longest expected gap between the last heartbeat and the last frame of a
+// failing owner.
 const lastWords = time.Second
 
-// silentOwner is for how long nothing is heard of an owner before its stream is ended.
-// The network would say it much later, and this host may be about to lose power, too:
-// after its next boot the disks count only if they were durable by then, and no stream
-// could write.
+// ownerSilenceTimeout is how long an owner may be silent before its stream is ended. The network
+// would report the failure much later, and this host may be about to lose power too. After a reboot
+// the replica is trusted only if it was flushed and no stream could write to it.
 const silentOwner = 5 * time.Second
 
-// abandoned says whether the owner is silent for so long.
+// isOwnerSilent reports whether the owner has been silent for longer than ownerSilenceTimeout.
 func (r *Receiver) abandoned(now time.Time) bool {
 	return r.opts.Heard != nil && now.Sub(r.opts.Heard()) > silentOwner && now.UnixNano()-r.heard.Load() > int64(silentOwner)
 }
 
-// Close is Stop, and leaves everything durable for whoever opens the replica next.
+// Close calls Stop, flushes the disks and marks the replica clean for the next open.
 func (r *Receiver) Close() error {
 	r.Stop()
 	err := r.rest(r.opts.Identity.woken())
@@ -216,15 +216,14 @@ func (r *Receiver) Close() error {
 	return err
 }
 
-// broadcast wakes WaitMark; r.mu is held.
+// broadcast wakes WaitMark. r.mu must be held.
 func (r *Receiver) broadcast() {
 	close(r.changed)
 	r.changed = make(chan struct{})
 }
 
-// admit checks an owner's Hello and makes stream the one that may write. It
-// returns the disks in the owner's order, the generation to write with, and what
-// Identity.Rest has to know after it.
+// admit validates an owner's Hello and makes stream the only writer. It returns the disks in the
+// owner's order, the stream ID to write with, and the token for Identity.MarkClean.
 func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, generation, wakes uint64, err error) {
 	if hello.Guest != r.opts.Guest || len(hello.Disks) != len(r.opts.Disks) {
 		return nil, 0, 0, fmt.Errorf("guest %q with %d disks, here it is %q with %d: %w",
@@ -260,7 +259,7 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, generation
 			return nil, 0, 0, err
 		}
 	}
-	if !hello.Holds { // it will not say when the content is whole
+	if !hello.Holds { // this owner never sends Consistent
 		if err := r.letGo(); err != nil {
 			return nil, 0, 0, err
 		}
@@ -275,7 +274,7 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, generation
 	return disks, r.generation, wakes, nil
 }
 
-// leave takes the stream of a generation away.
+// endStream revokes a stream's permission to write, if it is still the current stream.
 func (r *Receiver) leave(generation uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -286,7 +285,7 @@ func (r *Receiver) leave(generation uint64) {
 	}
 }
 
-// apply runs one change of the disks, unless the generation is over.
+// apply runs one change to the disks, or returns errStopped if the stream is no longer current.
 func (r *Receiver) apply(generation uint64, change func() error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -297,7 +296,7 @@ func (r *Receiver) apply(generation uint64, change func() error) error {
 	return change()
 }
 
-// setMark sets a marker on all disks; r.mu is held.
+// setMark sets a marker on all disks. r.mu must be held.
 func (r *Receiver) setMark(sequence uint64) error {
 	for name, disk := range r.opts.Disks {
 		if err := disk.Mark(sequence); err != nil {

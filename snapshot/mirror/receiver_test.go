@@ -31,8 +31,8 @@ func hello() *Hello {
 	return &Hello{Guest: "g", Epoch: 3, Disks: []DiskInfo{{Name: "d", Size: replicaSize}}}
 }
 
-// converse sends messages to a receiver, and returns what Serve returned and
-// the last word it sent.
+// sendFrames sends messages to a receiver. It returns the text of the receiver's last Failure and
+// the result of Serve.
 func converse(r *Receiver, messages ...frame) (said string, _ error) {
 	owner, peer := pipe()
 	served := make(chan error, 1)
@@ -102,7 +102,7 @@ func TestReceiverRefuses(t *testing.T) {
 	}
 }
 
-// Frames already received must not land after Stop has returned.
+// Frames that were already received must not be applied after Stop returns.
 func TestNothingLandsAfterStop(t *testing.T) {
 	for range 20 {
 		r, disk := newReceiver(t)
@@ -229,8 +229,8 @@ func FuzzDecodeWrite(f *testing.F) {
 	})
 }
 
-// FuzzReceiver gives the peer any frame after a good Hello: it must end, and
-// only valid frames may change the disk.
+// FuzzReceiver sends an arbitrary frame after a valid Hello. Serve must return, and only valid
+// frames may change the disk.
 func FuzzReceiver(f *testing.F) {
 	for kind, body := range map[wire.Kind]any{
 		KindWrite: &Write{ID: 1, Offset: 4096, Data: []byte("x")}, KindZero: &Zero{ID: 1, Length: 9},
@@ -252,7 +252,7 @@ func FuzzReceiver(f *testing.F) {
 	})
 }
 
-// FuzzOwner gives the owner any answer.
+// FuzzOwner passes an arbitrary reply to the owner.
 func FuzzOwner(f *testing.F) {
 	for kind, body := range map[wire.Kind]any{
 		KindAck: &Ack{ID: 1}, KindHashReply: &HashReply{ID: 1, Sums: make([]byte, 16)}, KindError: &Failure{Text: "no"},
@@ -273,7 +273,7 @@ func FuzzOwner(f *testing.F) {
 	})
 }
 
-// scripted is a Stream that receives given frames and then ends.
+// scriptedStream is a Stream that returns the given frames and then fails.
 type scripted struct{ frames []frame }
 
 func (s *scripted) Send(wire.Kind, any) error { return nil }

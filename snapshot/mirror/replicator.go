@@ -14,101 +14,100 @@ import (
 )
 
 var (
-	// ErrNotInSync means that a marker makes no sense now: the replica lacks
-	// something. Wait for InSync.
+	// ErrNotInSync means that an operation needs an in-sync replica. Retry after the InSync
+	// callback.
 	ErrNotInSync = errors.New("replica is not in sync")
-	// errClosed means that Serve has ended.
+	// errClosed means that Serve has returned or is shutting down.
 	errClosed = errors.New("replicator has ended")
 	// errReplaced ends a link when a newer one is attached.
 	errReplaced = errors.New("link was replaced by a newer one")
-	// ErrSilent ends a link whose peer acknowledges nothing in time.
+	// ErrPeerTimeout ends a link whose peer does not reply in time.
 	ErrSilent = errors.New("peer does not answer")
-	// errPeer ends a link when the peer refuses or fails.
+	// errPeer ends a link when the peer reports a failure or rejects the stream.
 	errPeer = errors.New("peer reports a failure")
-	// errOptions means options that make no sense.
+	// errOptions means that the Options are invalid.
 	errOptions = errors.New("bad replicator options")
 )
 
-// Source is a read-only view of the live disk: QEMU's own export of it
-// (nbd.Client). Reads come from several goroutines.
+// Source reads the live disk, normally through an nbd.Client on QEMU's export. It must support
+// concurrent reads.
 type Source interface {
 	io.ReaderAt
 	io.Closer
 }
 
-// Disk is one disk of the guest.
+// Disk describes one replicated disk of the guest.
 type Disk struct {
-	Name   string // the name of the export, and of the disk at the peer
-	Size   int64  // bytes
-	Socket string // path of the unix socket QEMU's mirror connects to; disks may share one
-	// Source opens the view for the compare; called once per link and again
-	// after a failed read.
+	Name   string // NBD export name, and the disk's name on the peer
+	Size   int64  // in bytes
+	Socket string // Unix socket that QEMU's mirror connects to; may be shared
+	// Source opens the live disk for comparison. It is called once per link, and again after a
+	// failed read.
 	Source func(ctx context.Context) (Source, error)
 }
 
-// Options of a Replicator. Times of zero have the default in parentheses.
+// Options configure a Replicator. A zero duration selects the default in parentheses.
 type Options struct {
 	Guest string
 	Epoch uint64
 	Disks []Disk
 
-	Map MapOptions // where what may differ is kept for a process after this one
-	// Ledger, if set, carries what may differ across restarts of QEMU and of both hosts.
+	Map MapOptions // preserves the resync bitmap across agent restarts
+	// Ledger, if set, preserves the out-of-sync map across restarts of QEMU and of both hosts.
 	Ledger *ledger.Ledger
-	// Written, if set, is called for each write of the guest before it is acknowledged.
+	// OnWrite, if set, is called for each guest write before the write is acknowledged.
 	Written func(disk int, off, length int64)
-	// Check, if set, returns nil if no write has gone past the mirrors.
+	// CheckMirrors, if set, returns nil if no write has bypassed the mirrors.
 	Check func(ctx context.Context) error
 
 	AckDeadline    time.Duration // longest silence of the peer while writes wait (1 s)
-	MaxStall       time.Duration // longest wait of one write on a slow but living link (5 s)
-	DegradeTimeout time.Duration // bound of one call of Degrade (3 s)
+	MaxStall       time.Duration // longest wait of one write on a slow but live link (5 s)
+	DegradeTimeout time.Duration // timeout for one Degrade call (3 s)
 
-	// Outdated says that the replica is durably outdated, or that there is none,
-	// at start.
+	// Outdated is set if, at startup, the replica is durably outdated or does not exist.
 	Outdated bool
-	// Degrade makes the replica durably outdated: after nil it is never promoted
-	// on its own. Called again until it succeeds or a link is back.
+	// Degrade durably marks the replica outdated. After it returns nil, the replica is never
+	// promoted automatically. It is retried until it succeeds or a link is up again.
 	Degrade func(ctx context.Context) error
-	// InSync makes the replica count again, durably. The state is insync once it
-	// returned nil. ctx ends when the link is lost; the next Degrade waits for
-	// the return.
+	// InSync durably makes the replica eligible for failover again. The phase becomes InSync once
+	// it returns nil. ctx is canceled when the link is lost, and the next Degrade waits for InSync
+	// to return.
 	InSync func(ctx context.Context) error
-	// Rate, if set, is how many bytes of the disks a compare may examine a second;
-	// 0: as many as it can. It is asked often.
+	// RateLimit, if set, returns the resync rate limit in compared bytes per second, or 0 for no
+	// limit. It is called for every batch.
 	Rate func() int64
-	// Changed, if set, is told the state at every change and four times a second
-	// during a compare. It must return soon.
+	// OnChange, if set, receives the state after every change, and four times a second during a
+	// resync. It must not block.
 	Changed func(State)
 }
 
-// Phase is what the replica is good for.
+// Phase is the replication state of the replica.
 type Phase string
 
-// The phases.
+// The replication phases.
 const (
 	Detached Phase = "detached" // no link
-	Resync   Phase = "resync"   // writes are forwarded, the rest is being compared
+	Resync   Phase = "resync"   // writes are forwarded while dirty chunks are compared
 	InSync   Phase = "insync"   // the peer has every acknowledged write
 )
 
-// State is a view of the replicator at one moment.
+// State is a snapshot of a Replicator's status.
 type State struct {
 	Phase    Phase
-	Outdated bool      // the replica is durably outdated: guest writes do not wait for a lost link
-	Compared int64     // bytes of the present compare that are done
-	Total    int64     // bytes it is about; without a link, those of all disks
-	Full     bool      // it compares everything, and not only what may differ
-	Sent     int64     // bytes that differed in the present compare
-	Skipped  int64     // bytes of Compared that are holes on both hosts
-	Reason   string    // why whole disks are compared
-	Dirty    int64     // bytes that may differ, to the chunk
+	Outdated bool      // the replica is durably outdated, so writes do not wait for a link
+	Compared int64     // bytes that the current resync has compared
+	Total    int64     // bytes that the resync covers; without a link, the size of all disks
+	Full     bool      // the resync covers everything, not only the dirty chunks
+	Sent     int64     // bytes that differed in the current resync
+	Skipped  int64     // part of Compared that is a hole on both hosts
+	Reason   string    // why a full resync is needed
+	Dirty    int64     // bytes that may differ, rounded up to chunks
 	Waiting  int       // guest writes that are not acknowledged yet
-	Since    time.Time // the present compare began
+	Since    time.Time // start of the current resync
 }
 
-// Remaining is how long the compare will take if it goes on as it went until
-// now; 0: not known.
+// Remaining estimates the time left in the resync from its average rate. It returns 0 if there is
+// no estimate.
 func (s State) Remaining(now time.Time) time.Duration {
 	rate := s.Rate(now)
 	if rate == 0 {
@@ -117,7 +116,7 @@ func (s State) Remaining(now time.Time) time.Duration {
 	return time.Duration(float64(s.Total-s.Compared) / rate * float64(time.Second))
 }
 
-// Rate returns how many bytes a second the resync has compared, without holes; 0: not known.
+// Rate returns the average resync rate in bytes per second, excluding holes, or 0 if it is unknown.
 func (s State) Rate(now time.Time) float64 {
 	if s.Phase != Resync || s.Compared <= s.Skipped || s.Compared >= s.Total || !now.After(s.Since) {
 		return 0
@@ -125,7 +124,7 @@ func (s State) Rate(now time.Time) float64 {
 	return float64(s.Compared-s.Skipped) / now.Sub(s.Since).Seconds()
 }
 
-// Progress returns the part of the data that the resync has compared, from 0 to 1.
+// Progress returns the fraction of the data that the resync has compared, from 0 to 1.
 func (s State) Progress() float64 {
 	if s.Total <= s.Skipped {
 		return 1
@@ -133,39 +132,39 @@ func (s State) Progress() float64 {
 	return max(0, float64(s.Compared-s.Skipped)/float64(s.Total-s.Skipped))
 }
 
-// Replicator is the owner's side for one guest.
+// Replicator replicates the disks of one guest from the owner to the peer.
 type Replicator struct {
 	opts  Options
 	log   *slog.Logger
 	total int64
-	kick  chan struct{} // wakes the keeper
-	// settle is how long after a look a write that it saw may take to be
-	// forwarded by QEMU.
+	kick  chan struct{} // wakes callbackLoop
+	// forwardDelay is the longest time that QEMU is expected to take to forward a write that is
+	// already visible on the live disk.
 	settle time.Duration
 
 	mu       sync.Mutex
-	link     *link // nil: detached
-	newest   *link // it or the one before, which may not be over yet
+	link     *link // nil while detached
+	newest   *link // the latest link, which may still be shutting down
 	outdated bool
 	closed   bool
-	changed  chan struct{} // closed and made anew when one of the above changes
-	work     work          // what may differ from the replica
-	replica  []byte        // the Identity that work is about; nil: everything is in it
-	doubt    bool          // the replica may have what the disks never had
-	loaded   bool          // work came from an earlier process
+	changed  chan struct{} // closed and replaced when a field above changes
+	work     work          // chunks that may differ from the replica
+	replica  []byte        // Identity that bitmap applies to; if nil, the replica is unknown
+	doubt    bool          // the replica may have content that the disks never had
+	loaded   bool          // bitmap was loaded from a previous agent's dirty map
 	expected []bool        // disks whose mirrors are about to connect
-	mirrored bool          // work has every write of this QEMU that the replica lacks
+	mirrored bool          // bitmap covers every write of this QEMU that the replica lacks
 	stalled  stalled
 	waiting  int
 }
 
-// stalled counts guest writes that wait without a link.
+// stalledWrites counts the guest writes that are waiting without a link.
 type stalled struct {
 	count int
-	since time.Time // when the first of them came from QEMU
+	since time.Time // when the oldest of them arrived from QEMU
 }
 
-// New makes a Replicator; it does nothing before Serve.
+// New returns a Replicator that is idle until Serve is called.
 func New(opts Options, log *slog.Logger) (*Replicator, error) {
 	setDefault(&opts.AckDeadline, time.Second)
 	setDefault(&opts.MaxStall, 5*opts.AckDeadline)
@@ -188,7 +187,8 @@ func New(opts Options, log *slog.Logger) (*Replicator, error) {
 	return r, r.open()
 }
 
-// open makes the work everything, or what an earlier process left of it.
+// initBitmap loads the resync bitmap from a previous agent's dirty map, or else from the ledger.
+// Without either it marks everything dirty.
 func (r *Replicator) open() error {
 	r.work, r.expected = newWork(r.opts.Disks), make([]bool, len(r.opts.Disks))
 	file, known, replica, err := openMap(r.opts.Map, r.opts.Guest, r.opts.Epoch, r.opts.Disks)
@@ -198,7 +198,7 @@ func (r *Replicator) open() error {
 	switch {
 	case known != nil:
 	case r.opts.Ledger == nil:
-		_ = r.work.addAll() // as the file says already
+		_ = r.work.addAll() // the new file is already all dirty
 		r.work.file = file
 		return nil
 	default:
@@ -220,13 +220,14 @@ func (r *Replicator) open() error {
 	return nil
 }
 
-// know extends the work by what may differ from the peer's replica: nothing if it is the known
-// one, what the ledgers say if they share a generation, and otherwise everything. r.mu is held.
+// matchReplica adds the chunks that may differ from the peer's replica to the resync bitmap: none
+// if the replica's identity is the known one, the ledgers' differences if they share a generation,
+// and otherwise all. r.mu must be held.
 func (r *Replicator) know(peer Peer) (match ledger.Match, err error) {
 	same := len(peer.Replica) > 0 && bytes.Equal(peer.Replica, r.replica)
 	if r.opts.Ledger != nil {
 		r.opts.Ledger.Record(r.outOfSync())
-		if _, err := r.add(r.bind()); err != nil { // the ledger may have forgotten a disk
+		if _, err := r.add(r.bind()); err != nil { // the ledger may have dropped a disk
 			return match, err
 		}
 		if match, err = r.opts.Ledger.Match(peer.Ledger, same); err != nil {
@@ -258,7 +259,7 @@ func setDefault(d *time.Duration, value time.Duration) {
 	}
 }
 
-// State is how things are now.
+// State returns the current status.
 func (r *Replicator) State() State {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -275,9 +276,9 @@ func (r *Replicator) state() State {
 	return s
 }
 
-// Mark puts marker sequence into the stream behind every write acknowledged so
-// far. Call it while the guest is stopped and drained. It returns at once;
-// ErrNotInSync when the replica lacks something.
+// Mark queues the marker with this sequence number after every write acknowledged so far. Call it
+// while the guest is paused and its I/O is drained. It does not wait for the peer, and returns
+// ErrNotInSync if the replica is not in sync.
 func (r *Replicator) Mark(_ context.Context, sequence uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -290,17 +291,17 @@ func (r *Replicator) Mark(_ context.Context, sequence uint64) error {
 	return nil
 }
 
-// Recheck compares everything again, over the present link or the next one, and
-// calls InSync again after it: for when the mirror is rebuilt, before that begins,
-// or is not trusted. If guest writes can have gone past the mirror, outdate the
-// replica before. An error means that a process after this one could trust it.
+// Recheck starts a full resync over the current or next link, after which InSync is called again.
+// Call it before a mirror is rebuilt, or when a mirror is not trusted. If guest writes may have
+// bypassed the mirror, outdate the replica first. An error means that the next agent could still
+// trust the replica.
 func (r *Replicator) Recheck() error {
 	r.mu.Lock()
 	r.loaded = false
 	clear(r.expected)
 	const reason = "writes may have gone past a disk mirror"
 	err := errors.Join(r.work.addAll(), r.dropGeneration(reason))
-	r.doubt = r.doubt || r.newest != nil // writes may have gone past one mirror and not another
+	r.doubt = r.doubt || r.newest != nil // writes may have bypassed only some of the mirrors
 	if l := r.link; l != nil {
 		l.beginHold(false)
 		l.ready, l.sent, l.differed, l.began = false, 0, nil, time.Now()
@@ -314,8 +315,8 @@ func (r *Replicator) Recheck() error {
 	return err
 }
 
-// broadcast tells those that wait that link, outdated or closed changed; r.mu
-// is held.
+// broadcast wakes the goroutines that wait for a change of link, outdated or closed. r.mu must be
+// held.
 func (r *Replicator) broadcast() {
 	close(r.changed)
 	r.changed = make(chan struct{})

@@ -11,7 +11,7 @@ import (
 	"vmctl/snapshot/nbd"
 )
 
-// settled waits until everything waits for time or for the test.
+// expectPhase waits until all goroutines are blocked, then checks the phase and returns the state.
 func settled(g *rig, phase Phase) State {
 	g.t.Helper()
 	synctest.Wait()
@@ -61,7 +61,7 @@ func TestSilentPeerStallsTheGuestNoLongerThanDegradeTakes(t *testing.T) {
 			}
 			return nil
 		}
-		silent := func() time.Duration { // a link that was in sync goes silent
+		silent := func() time.Duration { // silences an in-sync link and times a write
 			c := g.attach()
 			settled(g, InSync)
 			c.peer.silent.Store(true)
@@ -126,15 +126,15 @@ func TestIdleGuestNeedsNoDegrade(t *testing.T) {
 	})
 }
 
-// While InSync runs the replica may count already: a link lost then needs a
-// Degrade, and that one after InSync has returned.
+// The replica may become eligible for failover while InSync is still running. Losing the link at
+// that point requires a Degrade, which must run after InSync has returned.
 func TestLinkLostDuringInSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, func(o *Options) { o.Outdated = true })
 		var order []string
 		g.inSync = func(ctx context.Context) error {
 			<-ctx.Done()
-			time.Sleep(2 * time.Second) // the witness is slow to let go
+			time.Sleep(2 * time.Second) // a slow witness
 			order = append(order, "insync")
 			return ctx.Err()
 		}
@@ -143,7 +143,7 @@ func TestLinkLostDuringInSync(t *testing.T) {
 			return nil
 		}
 		began := time.Now()
-		must(t, g.write(0, []byte("a"), 0)) // outdated from the start: at once
+		must(t, g.write(0, []byte("a"), 0)) // initially outdated, so the write does not wait
 		if took := time.Since(began); took != 0 {
 			t.Errorf("a write to a guest without replica took %v", took)
 		}
@@ -207,7 +207,7 @@ func TestTrimIsComparedAfterwards(t *testing.T) {
 		settled(g, InSync)
 		hold := make(chan struct{})
 		g.live[0].slow = func() { <-hold }
-		g.live[0].set(make([]byte, 10000), 1<<20) // what QEMU's drivers made of it
+		g.live[0].set(make([]byte, 10000), 1<<20) // the result of the TRIM in QEMU's drivers
 		must(t, (&device{g.owner, 0}).Discard(1<<20-500, 12000, false))
 		settled(g, Resync)
 		if err := g.owner.Mark(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
@@ -279,8 +279,8 @@ func TestNewerLinkReplacesTheOlder(t *testing.T) {
 	})
 }
 
-// The end of the process must not be an answer: QEMU would take an error for
-// final and go on without the mirror.
+// Shutdown must leave writes unanswered. QEMU would treat an error as final and continue without
+// the mirror.
 func TestEndLeavesWritesUnanswered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)

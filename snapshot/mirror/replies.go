@@ -8,7 +8,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// receive takes what the peer says.
+// receiveLoop handles the peer's messages until the stream fails.
 func (l *link) receive() error {
 	for {
 		kind, body, err := l.stream.Receive()
@@ -63,7 +63,7 @@ func (l *link) take(kind wire.Kind, body []byte) error {
 	return fmt.Errorf("%w: kind %d from the peer", errMessage, kind)
 }
 
-// acknowledge lets those go that wait for frames up to id.
+// handleAck completes the writes that wait for frames up to id.
 func (l *link) acknowledge(id uint64) error {
 	over, err := l.upTo(id)
 	for _, call := range over {
@@ -72,7 +72,7 @@ func (l *link) acknowledge(id uint64) error {
 	return err
 }
 
-// upTo ends what waits for frames up to id, and returns what is to be called then.
+// completeUpTo completes the pending acks up to id, and returns the callbacks to run without r.mu.
 func (l *link) upTo(id uint64) (over []func(bool), err error) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
@@ -92,7 +92,7 @@ func (l *link) upTo(id uint64) (over []func(bool), err error) {
 	return over, nil
 }
 
-// deliver gives a hash reply to the worker that waits for it.
+// deliverHashes passes a hash reply to the goroutine that waits for it.
 func (l *link) deliver(reply HashReply) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
@@ -110,7 +110,7 @@ func (l *link) deliver(reply HashReply) error {
 	return nil
 }
 
-// watch ends the link when the peer is silent while something waits for it.
+// watchTimeouts ends the link when the peer does not answer a write or request in time.
 func (l *link) watch() error {
 	tick := time.NewTicker(l.r.opts.AckDeadline / 8)
 	defer tick.Stop()
@@ -123,7 +123,7 @@ func (l *link) watch() error {
 		}
 		now := time.Now()
 		if now.Sub(before) >= l.r.opts.AckDeadline {
-			// It was us who did not run; the answers may lie in the socket.
+			// This process was stalled, not the peer. Replies may be waiting in the socket.
 			l.r.mu.Lock()
 			l.heard = now
 			l.r.mu.Unlock()
@@ -135,8 +135,8 @@ func (l *link) watch() error {
 	}
 }
 
-// hashPatience is how many AckDeadlines a compare waits for sums: the peer may
-// have to read a cold disk, and no guest waits for that.
+// hashTimeoutFactor is the timeout for a hash request as a multiple of AckTimeout. The peer may
+// have to read a cold disk, and no guest write waits for the reply.
 const hashPatience = 10
 
 func (l *link) silent(now time.Time) error {

@@ -2,18 +2,18 @@ package mirror
 
 import "fmt"
 
-// The queue is the order of the stream. One at a time sends what is at its head:
-// the sender, or, when there is nothing else to send, whoever has put it there, for
-// waking the sender takes longer than sending. Whoever does so sends his own frame
-// only: the rest is the sender's.
+// The queue defines the stream order, and only one goroutine sends at a time. Normally that is
+// sendLoop. If the stream is idle, the goroutine that has a frame sends it inline, because waking
+// sendLoop takes longer than sending. An inline sender sends only its own frame and leaves the
+// queue to sendLoop.
 
-// send is the sender: it takes what is queued and sends it.
+// sendLoop sends queued frames until the link ends.
 func (l *link) send() error {
 	var batch []frame
 	for {
 		l.r.mu.Lock()
 		if l.busy {
-			batch = batch[:0] // whoever is busy wakes us
+			batch = batch[:0] // the inline sender wakes this loop
 		} else {
 			batch, l.queue = l.queue, batch[:0]
 			l.busy = len(batch) > 0
@@ -47,7 +47,7 @@ func (l *link) sendAll(batch []frame) error {
 	return nil
 }
 
-// handOver ends being busy; r.mu is held.
+// endSend gives up the right to send, and wakes sendLoop if frames are queued. r.mu must be held.
 func (l *link) handOver() {
 	l.busy = false
 	l.calm.Broadcast()
@@ -56,8 +56,8 @@ func (l *link) handOver() {
 	}
 }
 
-// sendNow puts a frame at the end of the stream, and sends it if nothing else is to
-// be sent. r.mu is held, but for the time of sending.
+// sendNow sends a frame inline if the stream is idle, and queues it otherwise. r.mu must be held,
+// and is released while sending.
 func (l *link) sendNow(f frame) {
 	if l.busy || len(l.queue) > 0 {
 		l.push(f)

@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// gated is an owner's stream whose Sends of writes wait at a gate. It notes the ids
-// that passed.
+// gatedStream is an owner's stream that blocks Write frames until gate is closed, and records the
+// IDs that pass.
 type gated struct {
 	Stream
 	gate   chan struct{}
@@ -21,7 +21,7 @@ type gated struct {
 
 	mu      sync.Mutex
 	ids     []uint64
-	sending int // writes
+	sending int // Write frames inside Send
 }
 
 func (g *gated) count(change int) {
@@ -41,7 +41,7 @@ func (g *gated) Send(kind wire.Kind, body any) error {
 		select {
 		case <-g.gate:
 		case <-g.closed:
-			time.Sleep(3 * time.Second) // of the test's clock: it still has the data
+			time.Sleep(3 * time.Second) // fake time; Send still uses the buffer
 			return errors.New("closed")
 		}
 		g.mu.Lock()
@@ -56,7 +56,7 @@ func (g *gated) Close() error {
 	return g.Stream.Close()
 }
 
-// attachGated is attach with a gate in front of the owner's writes.
+// attachGated is attach with a gatedStream on the owner's side.
 func (g *rig) attachGated() (*gated, *connection) {
 	c := &connection{lost: make(chan error, 1), parted: make(chan error, 1)}
 	owner, peer := pipe()
@@ -67,7 +67,7 @@ func (g *rig) attachGated() (*gated, *connection) {
 	return stream, c
 }
 
-// start begins a write as QEMU does, and returns where its end is told.
+// start begins an asynchronous write as QEMU does, and returns a channel for its result.
 func (g *rig) start(p []byte, off int64) chan error {
 	g.live[0].set(p, off)
 	done := make(chan error, 1)
@@ -76,8 +76,7 @@ func (g *rig) start(p []byte, off int64) chan error {
 	return done
 }
 
-// equalDisks makes a rig whose replicas have what the disks have, so that a link
-// sends nothing but what the guest writes.
+// newSyncedRig returns a rig whose replicas equal the disks, so a link sends only guest writes.
 func equalDisks(t *testing.T) *rig {
 	g := newRig(t, 1<<20, nil)
 	g.attach()
@@ -85,8 +84,7 @@ func equalDisks(t *testing.T) *rig {
 	return g
 }
 
-// While somebody sends in the sender's place, what others have is queued, and leaves
-// in order afterwards: none is left behind.
+// Frames queued during an inline send are all sent afterwards, in order.
 func TestOrderOfTheStreamWhoeverSends(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := equalDisks(t)
@@ -94,7 +92,7 @@ func TestOrderOfTheStreamWhoeverSends(t *testing.T) {
 		settled(g, InSync)
 		var ends []chan error
 		for i := range 5 {
-			ends = append(ends, g.start([]byte{byte(i)}, 7)) // the same byte: order matters
+			ends = append(ends, g.start([]byte{byte(i)}, 7)) // the same byte, so order matters
 		}
 		if s := g.owner.State(); s.Waiting != 5 {
 			t.Errorf("%d writes wait, want 5", s.Waiting)
@@ -118,8 +116,8 @@ func TestOrderOfTheStreamWhoeverSends(t *testing.T) {
 	})
 }
 
-// A write that is being sent in the sender's place when the link is lost waits as any
-// other, and so does what was queued behind it; nobody's data is used afterwards.
+// If the link is lost during an inline send, that write and the queued ones wait like any other
+// write. No buffer is used after its write has completed.
 func TestLinkLostWhileAWriteIsBeingSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := equalDisks(t)
@@ -141,8 +139,7 @@ func TestLinkLostWhileAWriteIsBeingSent(t *testing.T) {
 	})
 }
 
-// Whoever acknowledges, the owner need not send anything more to hear of what was
-// applied, and hears of each frame once.
+// The peer acknowledges each frame exactly once, without needing further input from the owner.
 func TestEveryFrameIsAcknowledgedOnce(t *testing.T) {
 	r, _ := newReceiver(t)
 	owner, peer := pipe()

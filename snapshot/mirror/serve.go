@@ -12,12 +12,12 @@ import (
 	"vmctl/snapshot/nbd"
 )
 
-// Listeners are the bound sockets of a Replicator.
+// Listeners holds the bound NBD sockets of a Replicator by path.
 type Listeners map[string]net.Listener
 
-// Listen binds the sockets of the disks, over stale ones of an earlier process.
-// From its return on QEMU can connect; Serve answers. An agent that adopts a
-// guest listens before it speaks QMP: QEMU may hang until the socket is back.
+// Listen binds the disks' sockets, replacing stale ones from a previous agent. QEMU can connect
+// once Listen returns, and Serve answers. An agent that adopts a guest must listen before it uses
+// QMP, because QEMU may hang until the socket is back.
 func (r *Replicator) Listen() (Listeners, error) {
 	bound := Listeners{}
 	for _, d := range r.opts.Disks {
@@ -34,7 +34,7 @@ func (r *Replicator) Listen() (Listeners, error) {
 	return bound, nil
 }
 
-// Listen binds a socket that QEMU connects to, over a stale one.
+// Listen binds a Unix socket for QEMU to connect to, replacing a stale one.
 func Listen(path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -43,23 +43,22 @@ func Listen(path string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Chmod(path, 0o666); err != nil { // QEMU is another user; the directory keeps the rest out
+	if err := os.Chmod(path, 0o666); err != nil { // QEMU runs as another user; the directory restricts access
 		return nil, errors.Join(err, listener.Close())
 	}
 	return listener, nil
 }
 
-// Close closes the sockets; only needed when Serve is not called.
+// Close closes the sockets. It is needed only if Serve is not called.
 func (l Listeners) Close() {
 	for _, listener := range l {
 		listener.Close()
 	}
 }
 
-// Serve serves QEMU's mirrors and runs the callbacks until ctx ends; then writes
-// under way are left without an answer (QEMU sends them again to the next
-// process), and an attached link ends. It returns when all is over, and may be
-// called once.
+// Serve serves QEMU's mirrors and runs the callbacks until ctx is canceled. It then ends the link
+// and leaves in-flight writes unanswered, so that QEMU resends them to the next agent. Serve
+// returns when shutdown is complete, and may be called only once.
 func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -93,7 +92,7 @@ func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 		<-l.over
 	}
 	r.mu.Lock()
-	r.work.file.close() // the file stays, for a process after this one
+	r.work.file.close() // the file remains for the next agent
 	if r.opts.Ledger != nil {
 		r.opts.Ledger.Record(r.outOfSync())
 		r.opts.Ledger.Exact(r.mirrored)
@@ -103,14 +102,15 @@ func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 	return <-failures
 }
 
-// connected is called as QEMU's mirror has connected. What happened between two
-// connections nobody knows, so all is compared again; but for the one with which
-// the mirrors of a map that was loaded come back, for which Keep answers.
+// onConnect returns the callback for a mirror connection to a disk. Writes between two connections
+// are unknown, so a connection triggers a full resync unless it is expected. The mirrors covered by
+// a loaded dirty map are expected to reconnect once; the caller checks their jobs (see
+// DirtyMapLoaded).
 func (r *Replicator) connected(disk int) func() {
 	return func() {
 		r.log.Info("mirror connected", "disk", r.opts.Disks[disk].Name)
 		r.mu.Lock()
-		expected := r.expected[disk] || r.opts.Ledger != nil && !r.mirrored && !r.loaded // the bitmaps cover that time
+		expected := r.expected[disk] || r.opts.Ledger != nil && !r.mirrored && !r.loaded // QEMU's dirty bitmaps cover that period
 		r.expected[disk] = false
 		r.mu.Unlock()
 		if expected {
@@ -122,9 +122,9 @@ func (r *Replicator) connected(disk int) func() {
 	}
 }
 
-// Loaded says whether what may differ is known from an earlier process, and which
-// disks' mirrors have not connected since. It holds as long as the mirror jobs of
-// that time are good: the caller looks, and calls Recheck if they are not.
+// DirtyMapLoaded reports whether a previous agent's dirty map was loaded, and returns the disks
+// whose mirrors have not reconnected yet. The map is valid only if that agent's mirror jobs are
+// still healthy. The caller must check the jobs, and call Recheck if one has failed.
 func (r *Replicator) Loaded() (loaded bool, missing []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -136,7 +136,7 @@ func (r *Replicator) Loaded() (loaded bool, missing []string) {
 	return r.loaded, missing
 }
 
-// close refuses further writes and lets those that wait go.
+// close rejects further writes and wakes the waiting ones.
 func (r *Replicator) close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -150,7 +150,7 @@ func (r *Replicator) close() {
 	r.broadcast()
 }
 
-// device is one disk as the mirror sees it.
+// device is one disk as an NBD target for QEMU's mirror.
 type device struct {
 	r     *Replicator
 	index int
@@ -158,7 +158,7 @@ type device struct {
 
 func (d *device) Size() int64 { return d.r.opts.Disks[d.index].Size }
 
-// ReadAt is refused: the mirror writes only, and the disk itself is QEMU's.
+// ReadAt is not supported: the mirror only writes, and QEMU owns the disk itself.
 func (d *device) ReadAt([]byte, int64) (int, error) { return 0, nbd.ErrNotSupported }
 
 func (d *device) WriteAt(p []byte, off int64) (int, error) {
@@ -168,11 +168,11 @@ func (d *device) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-// StartWrite is WriteAt for one who does not wait.
+// StartWrite is the asynchronous form of WriteAt.
 func (d *device) StartWrite(p []byte, off int64, done func(error)) { d.r.start(d.index, off, p, done) }
 
-// Discard forwards zeroes. A TRIM leaves to QEMU's drivers what becomes of the
-// content, so what they made of it is compared.
+// Discard forwards a write of zeroes. After a TRIM the content depends on QEMU's block drivers, so
+// the range is queued for resync instead.
 func (d *device) Discard(off, length int64, zero bool) error {
 	if zero {
 		return d.r.forward(d.index, off, length, nil)
@@ -181,6 +181,6 @@ func (d *device) Discard(off, length int64, zero bool) error {
 	return nil
 }
 
-// Flush does nothing: the peer makes writes durable every second and at every
-// checkpoint, and the guest's own disk, which it can rely on, was flushed.
+// Flush does nothing. The guest relies on its own disk, which QEMU has flushed, and the peer
+// flushes every second and at every checkpoint.
 func (d *device) Flush() error { return nil }

@@ -15,29 +15,28 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// session is one stream from an owner, at the peer.
+// session is the peer's end of one replication stream.
 type session struct {
 	r          *Receiver
 	stream     Stream
 	disks      []*undo.Disk
 	generation uint64
-	wakes      uint64 // of the replica's Identity, when it was admitted
+	wakes      uint64 // from Identity.BeginWrites at admission
 	lastID     uint64
-	applied    atomic.Uint64 // everything up to it is in the disks
-	wake       chan struct{} // for the acknowledger
-	telling    sync.Mutex    // held while an acknowledgement is sent: they rise
-	told       uint64        // the last one
+	applied    atomic.Uint64 // ID of the last frame applied to the disks
+	wake       chan struct{} // wakes ackLoop
+	telling    sync.Mutex    // held while an ack is sent, so that IDs ascend
+	told       uint64        // ID of the last ack sent
 	hashes     chan HashRequest
 	holes      chan HoleRequest
 	wholes     chan whole
 	proposals  chan *ledger.Proposal
-	held       backlog     // writes that wait for the log of what is held
-	syncing    atomic.Bool // frames wait for a sync that has to come before them
+	held       backlog     // writes waiting for the hold log
+	syncing    atomic.Bool // frames are waiting for a sync
 }
 
-// Serve applies what the owner sends over stream until it is lost, ctx ends,
-// Stop is called or a newer Serve begins; it returns why, never nil. It closes
-// the stream.
+// Serve applies the owner's frames until the stream fails, ctx is canceled, Stop is called or a
+// newer Serve starts. It closes the stream and always returns a non-nil error with the reason.
 func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	defer stream.Close()
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
@@ -61,7 +60,7 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	}
 	s.complain(err)
 	level := slog.LevelWarn
-	if ctx.Err() != nil || errors.Is(err, io.EOF) { // by the will of either
+	if ctx.Err() != nil || errors.Is(err, io.EOF) { // one side ended the stream on purpose
 		level = slog.LevelInfo
 	}
 	r.log.Log(context.WithoutCancel(ctx), level, "replica stops following its owner", "reason", err)
@@ -85,17 +84,17 @@ func greet(stream Stream) (Hello, error) {
 	return hello, decode(body, &hello)
 }
 
-// complainTime bounds the last word to an owner that may not listen.
+// failureSendTimeout limits sending a Failure to an owner that may not be reading.
 const complainTime = time.Second
 
 func (s *session) complain(reason error) {
 	timer := time.AfterFunc(complainTime, func() { s.stream.Close() })
 	defer timer.Stop()
-	// The stream may be the reason; then nobody needs to be told.
+	// Ignore the error: the stream itself may be what failed.
 	_ = s.stream.Send(KindError, &Failure{Text: reason.Error()})
 }
 
-// run applies frames, with goroutines beside it that acknowledge, hash and flush.
+// run applies frames until an error occurs. Background goroutines acknowledge, hash and flush.
 func (s *session) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -104,7 +103,7 @@ func (s *session) run(ctx context.Context) error {
 		beside.Go(func() {
 			if err := part(ctx); err != nil {
 				cancel(err)
-				s.r.leave(s.generation) // nothing more is applied
+				s.r.leave(s.generation) // stop applying frames
 				s.complain(err)
 				s.stream.Close()
 			}
@@ -124,7 +123,7 @@ func (s *session) run(ctx context.Context) error {
 	}
 }
 
-// receive takes one frame and applies it.
+// receiveFrame receives and handles one frame.
 func (s *session) receive(ctx context.Context) error {
 	kind, body, err := s.stream.Receive()
 	if err != nil {
@@ -153,7 +152,8 @@ func (s *session) receive(ctx context.Context) error {
 	}
 }
 
-// disk finds a disk of the owner's numbering, for a frame that must be next.
+// diskForFrame checks that id is the next frame ID, and returns the disk with this index in
+// Hello.Disks.
 func (s *session) disk(number uint32, id uint64) (*undo.Disk, error) {
 	if id != s.lastID+1 {
 		return nil, fmt.Errorf("%w: frame %d after %d", errMessage, id, s.lastID)
@@ -206,8 +206,7 @@ func (s *session) mark(ctx context.Context, body []byte) error {
 	return s.done(m.ID)
 }
 
-// queueHash hands a request to the hasher: reading the disk must not hold up
-// the acknowledgement of writes.
+// queueHash passes a request to hashLoop, so that disk reads do not delay the acks of writes.
 func (s *session) queueHash(ctx context.Context, body []byte) error {
 	var m HashRequest
 	if err := decode(body, &m); err != nil {
@@ -226,7 +225,7 @@ func (s *session) queueHash(ctx context.Context, body []byte) error {
 	}
 }
 
-// hash answers the requests for sums.
+// hashLoop answers hash and hole requests.
 func (s *session) hash(ctx context.Context) error {
 	for {
 		var m HashRequest
@@ -256,7 +255,8 @@ func (s *session) hash(ctx context.Context) error {
 	}
 }
 
-// flush makes writes durable at least every FlushEvery, as long as the owner is there.
+// flushLoop flushes applied writes every FlushInterval. It ends the session if the owner has gone
+// silent.
 func (s *session) flush(ctx context.Context) error {
 	tick := time.NewTicker(s.r.opts.FlushEvery)
 	defer tick.Stop()

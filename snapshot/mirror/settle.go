@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// whole is a Whole on its way to be made durable.
+// consistentRequest is a received Consistent message that has not been committed yet.
 type whole struct {
 	id, turn uint64
 }
 
-// hold takes a Hold.
+// handleHold handles a Hold message.
 func (s *session) hold(ctx context.Context, body []byte) error {
 	var m Hold
 	if err := decode(body, &m); err != nil {
@@ -25,7 +25,8 @@ func (s *session) hold(ctx context.Context, body []byte) error {
 	return s.r.hold(s.generation, m.Keep)
 }
 
-// queueWhole hands a Whole over: making it durable must not hold up writes.
+// queueConsistent passes a Consistent message to consistentLoop, so that its flush does not delay
+// writes.
 func (s *session) queueWhole(ctx context.Context, body []byte) error {
 	var m Whole
 	if err := decode(body, &m); err != nil {
@@ -45,7 +46,7 @@ func (s *session) queueWhole(ctx context.Context, body []byte) error {
 	}
 }
 
-// settle answers each Whole.
+// consistentLoop commits each Consistent message and replies to the owner.
 func (s *session) settle(ctx context.Context) error {
 	for {
 		var w whole
@@ -67,8 +68,9 @@ func (s *session) settle(ctx context.Context) error {
 	}
 }
 
-// settleWhole, at the owner, returns when the peer has made durable that its disks
-// are whole, and keeps nothing older: until then a takeover would bring that back.
+// awaitConsistent runs on the owner. It sends Consistent and waits until the peer has durably
+// marked its disks consistent and released its hold. Until then, a failover would roll back to the
+// held content.
 func (l *link) settleWhole(ctx context.Context) error {
 	if !l.peer.Holds {
 		return nil
@@ -87,7 +89,7 @@ func (l *link) settleWhole(ctx context.Context) error {
 	}
 }
 
-// deliverWhole takes the peer's answer, which may be one to an earlier question.
+// deliverConsistent handles the peer's reply, which may belong to an earlier request.
 func (l *link) deliverWhole(m Whole) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
@@ -102,9 +104,8 @@ func (l *link) deliverWhole(m Whole) error {
 	return nil
 }
 
-// beginHold says that a resync begins with what is pushed next; r.mu is held. The
-// replica keeps what it has only if it does not count: a takeover by itself never
-// looks at what is kept.
+// beginHold tells the peer that a resync starts with the next frame. keep may be set only while the
+// replica is outdated, because an automatic failover never checks for a hold. r.mu must be held.
 func (l *link) beginHold(keep bool) {
 	if l.peer.Holds {
 		l.push(frame{KindHold, &Hold{Keep: keep}})

@@ -10,11 +10,11 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// TestFollowedUntil: the disks of a replica whose link was cut are said to be the
-// guest's as of when its owner fell silent, not as of when the link was found dead.
+// After a link is cut, the replica's content is dated to when the owner fell silent, not to when
+// the broken link was detected.
 func TestFollowedUntil(t *testing.T) {
 	for name, c := range map[string]struct {
-		silent time.Duration // before the link ended; 0: never
+		silent time.Duration // time before the link ended; 0 means never
 		frame  time.Duration
 		want   time.Duration
 	}{
@@ -44,12 +44,11 @@ func TestFollowedUntil(t *testing.T) {
 	}
 }
 
-// TestSilentOwnerIsLeft: hosts that lose power one after the other leave a replica
-// behind that counts after a boot. One that is written to until the end is known as
-// what it lacks.
+// If the hosts lose power one after the other, the replica is still consistent after a reboot. If
+// they lose power together, the replica is reported as unflushed.
 func TestSilentOwnerIsLeft(t *testing.T) {
 	for name, c := range map[string]struct {
-		gone time.Duration // from the owner's last sign of life until this host is off, too
+		gone time.Duration // from the owner's last message until this host loses power
 		want Content
 	}{
 		"together":            {gone: 0, want: Content{Unflushed: true}},

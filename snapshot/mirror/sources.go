@@ -6,20 +6,20 @@ import (
 	"sync"
 )
 
-// sources are the views of the live disks that a link's workers share.
+// sources holds the open Source of each live disk, shared by a link's workers.
 type sources struct {
 	disks []Disk
 	mu    sync.Mutex
 	open  []Source
-	data  []span // of each disk, where it was found last
+	data  []span // last data extent seen on each disk
 }
 
 func newSources(disks []Disk) *sources {
 	return &sources{disks: disks, open: make([]Source, len(disks)), data: make([]span, len(disks))}
 }
 
-// read fills buf from a disk, opening its view if need be. A view whose read
-// failed is opened anew the next time; the end of ctx cuts a read off.
+// read fills buf from a disk, opening its Source if necessary. After a failed read the Source is
+// reopened on next use. Canceling ctx interrupts the read.
 func (s *sources) read(ctx context.Context, disk int, buf []byte, off int64) error {
 	source, err := s.get(ctx, disk)
 	if err != nil {
@@ -50,7 +50,7 @@ func (s *sources) get(ctx context.Context, disk int) (Source, error) {
 	return s.open[disk], nil
 }
 
-// drop closes a view, once.
+// drop closes a Source unless it was already dropped.
 func (s *sources) drop(disk int, source Source) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,7 +60,7 @@ func (s *sources) drop(disk int, source Source) {
 	}
 }
 
-// close closes all views, after the last read.
+// close closes all Sources. Call it after the last read.
 func (s *sources) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// span is a range of bytes, without its end.
+// span is the byte range [from, to).
 type span struct{ from, to int64 }
 
-// merge sorts spans and joins those that meet.
+// merge sorts spans in place and joins those that overlap or touch.
 func merge(spans []span) []span {
 	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.from, b.from) })
 	out := spans[:0]
@@ -22,7 +22,7 @@ func merge(spans []span) []span {
 	return out
 }
 
-// subtract is what is left of whole without the holes, which are merged.
+// subtract returns the parts of whole that are outside holes. holes must be merged.
 func subtract(whole span, holes []span) []span {
 	var left []span
 	for _, hole := range holes {

@@ -6,20 +6,19 @@ import (
 	"time"
 )
 
-// A range that is a hole on both hosts is equal without any hashing. Each host looks at another
-// moment, and that is enough: a byte that the guest writes while the link is up reaches both
-// disks, and any other byte does not change. Only a discard breaks that rule, and it counts as
-// a disturbance of the link.
+// A range that is a hole on both hosts is equal and needs no hashing. The hosts may check at
+// different times: a guest write reaches both disks while the link is up, and no other byte
+// changes. Only a discard breaks that rule, and it increments link.requeues.
 
 const (
-	holeWindow = 1 << 30 // bytes that one HoleRequest is about
-	maxHoles   = 4096    // in one HoleReply
-	// minSweep is how many bytes of a window must be in the work for its holes to be looked up.
+	holeWindow = 1 << 30 // bytes covered by one HoleRequest
+	maxHoles   = 4096    // per HoleReply
+	// minHoleScanBytes is how much of a window must be dirty for a hole lookup to be worthwhile.
 	minSweep = 4 << 20
 )
 
-// skipHoles takes the common holes out of the work. It runs before the workers, so that the
-// progress of a resync counts data.
+// skipHoles clears the holes common to both hosts from the resync bitmap. It runs before the
+// workers, so that resync progress counts only data.
 func (l *link) skipHoles(sources *sources) {
 	r := l.r
 	for disk, d := range r.opts.Disks {
@@ -43,8 +42,8 @@ func (l *link) skipHoles(sources *sources) {
 	r.wakeKeeper()
 }
 
-// commonHoles returns the whole chunks of a window that are holes on both hosts. After an error
-// it returns fewer.
+// commonHoles returns the complete chunks of a window that are holes on both hosts. After an error
+// the result is incomplete.
 func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off int64) (common []span) {
 	if !l.peer.Holes {
 		return nil

@@ -8,30 +8,30 @@ import (
 )
 
 var (
-	// errDiffers ends a link whose replica differs although it counted.
+	// errDiffers ends a link whose supposedly in-sync replica differs from the disk.
 	errDiffers = errors.New("replica differs from the disk")
-	// ErrBusy refuses a second Verify at the same time.
+	// ErrVerifyRunning means that another Verify is already running.
 	ErrBusy = errors.New("a verification is under way")
 )
 
-// mostRanges bounds the ranges that are remembered for people.
+// maxRanges limits the differing ranges that are kept for reports.
 const mostRanges = 256
 
-// Range is a part of a disk, in bytes.
+// Range is a byte range of a disk.
 type Range struct {
 	Disk           string
 	Offset, Length int64
 }
 
-// Verified is how far a Verify has come.
+// VerifyResult is the progress or final result of a Verify.
 type Verified struct {
-	Compared, Total int64   // bytes
-	Skipped         int64   // bytes of Compared that are holes on both hosts
-	Differs         []Range // proved; Verify ends with the first ones
-	Unsettled       int64   // bytes of chunks that were written too often to be judged
+	Compared, Total int64   // in bytes
+	Skipped         int64   // part of Compared that is a hole on both hosts
+	Differs         []Range // confirmed differences; Verify stops at the first ones
+	Unsettled       int64   // bytes in chunks that were written too often to be verified
 }
 
-// Differed is how many bytes Differs has.
+// DifferingBytes returns the total length of Differs.
 func (v Verified) Differed() (sum int64) {
 	for _, r := range v.Differs {
 		sum += r.Length
@@ -39,16 +39,14 @@ func (v Verified) Differed() (sum int64) {
 	return sum
 }
 
-// Verify compares the disks with a replica that is in sync, without holding up
-// writes, markers or checkpoints. tell hears how far it is, after every MiB,
-// and of a difference before anything is done about it.
+// Verify compares the disks with an in-sync replica without delaying writes, markers or
+// checkpoints. It calls progress after every MiB, and with a difference before acting on it.
 //
-// A proved difference ends it: nothing said by this replica is trusted any more.
-// The replica is outdated durably first, then the link ends with errDiffers, and
-// the next one compares, and repairs, everything. Verify returns when the link
-// has ended.
+// A confirmed difference ends the verification, and the replica is no longer trusted. The replica
+// is first durably outdated, then the link ends with errDiffers, and the next link repairs the
+// replica with a full resync. Verify returns once the link has ended.
 //
-// ErrNotInSync when there is nothing to verify, now or any more.
+// Verify returns ErrNotInSync if the replica is not in sync or the link is lost.
 func (r *Replicator) Verify(ctx context.Context, tell func(Verified)) (Verified, error) {
 	v := Verified{Total: r.total}
 	l, err := r.beginVerify()
@@ -94,7 +92,7 @@ func (r *Replicator) Verify(ctx context.Context, tell func(Verified)) (Verified,
 	return v, nil
 }
 
-// yield pauses for as long as a batch took, if a write of the guest is waiting.
+// yield pauses for as long as a batch took, up to maxYield, if a guest write is waiting.
 func (p *verification) yield(ctx context.Context, took time.Duration) {
 	if p.l.r.State().Waiting > 0 {
 		select {
@@ -124,14 +122,14 @@ func (r *Replicator) endVerify(l *link) {
 	l.watched = nil
 }
 
-// verification is one Verify.
+// verification is the state of one Verify call.
 type verification struct {
 	l       *link
 	sources *sources
 	buf     []byte
 }
 
-// why says what ended a verification early.
+// explainError returns the error to report for a verification that ended early.
 func (p *verification) why(ctx context.Context, err error) error {
 	if p.l.ctx.Err() != nil {
 		return fmt.Errorf("verify the replica: the link was lost: %w: %w", context.Cause(p.l.ctx), ErrNotInSync)
@@ -142,11 +140,12 @@ func (p *verification) why(ctx context.Context, err error) error {
 	return fmt.Errorf("verify the replica: %w", err)
 }
 
-// distrust has the keeper outdate the replica and end the link.
+// reportMismatch marks everything dirty, makes callbackLoop outdate the replica, and waits for the
+// link to end.
 func (p *verification) distrust(ctx context.Context) error {
 	r := p.l.r
 	r.mu.Lock()
-	p.l.distrusted = true // no matter if it is lost already: the next link compares everything
+	p.l.distrusted = true // even if the link is already lost, the next one does a full resync
 	r.doubt = true
 	p.l.beginHold(false)
 	err := r.work.addAll()
@@ -162,12 +161,12 @@ func (p *verification) distrust(ctx context.Context) error {
 	select {
 	case <-p.l.over:
 		return nil
-	case <-ctx.Done(): // the keeper goes on
+	case <-ctx.Done(): // callbackLoop continues regardless
 		return ctx.Err()
 	}
 }
 
-// condemn outdates the replica and ends its link.
+// degradeAfterMismatch outdates the replica and ends its link.
 func (r *Replicator) condemn(ctx context.Context, l *link) error {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.DegradeTimeout)
 	defer cancel()
@@ -183,8 +182,7 @@ func (r *Replicator) condemn(ctx context.Context, l *link) error {
 	return nil
 }
 
-// Differences are the parts that the present link's compare has sent so far, the
-// first 256.
+// Differences returns the first 256 ranges that the current link's resync has sent.
 func (r *Replicator) Differences() []Range {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -13,16 +13,16 @@ import (
 
 const verifySize = 3<<20 + 5000
 
-// verified makes a rig in sync whose writes settle within 50 ms.
+// newVerifyRig returns an in-sync rig with a forwardDelay of 50 ms.
 func verified(t *testing.T) (*rig, *connection) {
 	t.Helper()
-	// Not to be lost on a machine with other work.
+	// Long timeouts keep the link up on a busy machine.
 	g := newRig(t, verifySize, func(o *Options) { o.AckDeadline, o.MaxStall = 20*time.Second, time.Minute })
 	g.owner.settle = 50 * time.Millisecond
 	return g, g.join(t)
 }
 
-// join attaches and waits until everything was compared.
+// attachAndSync attaches a link and waits until the resync is complete.
 func (g *rig) join(t *testing.T) *connection {
 	t.Helper()
 	c := g.attach()
@@ -30,7 +30,7 @@ func (g *rig) join(t *testing.T) *connection {
 	return c
 }
 
-// spoil changes a byte of the replica behind everybody's back.
+// corrupt flips a bit directly in the replica, bypassing replication.
 func (g *rig) spoil(disk string, at int64) {
 	g.t.Helper()
 	p := make([]byte, 1)
@@ -43,7 +43,7 @@ func (g *rig) spoil(disk string, at int64) {
 
 func quietly(Verified) {}
 
-// An equal replica is found equal, and counts all the while.
+// An equal replica passes verification and stays in sync throughout.
 func TestVerifyEqual(t *testing.T) {
 	g, _ := verified(t)
 	var told []int64
@@ -66,8 +66,7 @@ func TestVerifyEqual(t *testing.T) {
 	g.stop()
 }
 
-// A replica that differs is outdated first, repaired then, and counts again only
-// after that.
+// A replica that differs is first outdated, then repaired, and only then in sync again.
 func TestVerifyDiffers(t *testing.T) {
 	g, c := verified(t)
 	const at = 2*chunkSize + 77
@@ -75,7 +74,7 @@ func TestVerifyDiffers(t *testing.T) {
 	var repairedEarly, marked atomic.Bool
 	g.mu.Lock()
 	g.degrade = func(ctx context.Context) error {
-		must(t, (&device{g.owner, 1}).Discard(at, 1, false)) // wakes those who would repair
+		must(t, (&device{g.owner, 1}).Discard(at, 1, false)) // wakes the resync workers
 		time.Sleep(20 * time.Millisecond)
 		if s := g.owner.State(); s.Dirty != 2*verifySize {
 			t.Errorf("an agent killed now leaves %d bytes to compare", s.Dirty)
@@ -118,8 +117,7 @@ func TestVerifyDiffers(t *testing.T) {
 	g.stop()
 }
 
-// As long as a replica that differs cannot be outdated, nothing is marked and
-// nothing repaired.
+// While a differing replica cannot be outdated, no marker is set and no repair starts.
 func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
 	g, c := verified(t)
 	g.spoil("d0", 0)
@@ -153,8 +151,8 @@ func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
 	g.stop()
 }
 
-// What is merely on its way is no difference: guests write all the time, some
-// writes are in the disk long before QEMU forwards them.
+// In-flight writes are not reported as differences, even if they reach the disk long before QEMU
+// forwards them.
 func TestVerifyWhileTheGuestWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, _ := verified(t)
@@ -173,7 +171,7 @@ func TestVerifyWhileTheGuestWrites(t *testing.T) {
 				}
 				at := int64(random.IntN(verifySize))
 				g.live[0].set([]byte{i}, at)
-				time.Sleep(time.Duration(random.IntN(20)) * time.Millisecond) // QEMU takes its time
+				time.Sleep(time.Duration(random.IntN(20)) * time.Millisecond) // QEMU forwards late
 				if _, err := (&device{g.owner, 0}).WriteAt([]byte{i}, at); err != nil {
 					t.Error(err)
 				}
@@ -195,7 +193,7 @@ func TestVerifyWhileTheGuestWrites(t *testing.T) {
 	})
 }
 
-// What a discard left in the disk is the compare's business.
+// A discarded range is left to the resync and is not reported as a difference.
 func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, _ := verified(t)
@@ -204,7 +202,7 @@ func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 			defer close(done)
 			for i := byte(0); ; i++ {
 				g.live[1].set([]byte{i}, 5000)
-				time.Sleep(g.owner.settle / 2) // QEMU takes its time
+				time.Sleep(g.owner.settle / 2) // QEMU forwards late
 				must(t, (&device{g.owner, 1}).Discard(5000, 1, false))
 				select {
 				case <-stop:
@@ -214,7 +212,7 @@ func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 				eventually(t, "compared", func() bool { return g.owner.State().Phase == InSync })
 			}
 		}()
-		// More often than once there is nothing to verify just now.
+		// Retry, because Verify fails while a discarded range is being resynced.
 		eventually(t, "verified", func() bool {
 			v, err := g.owner.Verify(t.Context(), quietly)
 			if len(v.Differs) > 0 {
@@ -228,15 +226,14 @@ func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 	})
 }
 
-// A chunk that the guest never leaves alone is not called different, and said
-// to be undecided.
+// A chunk that the guest writes constantly is reported as unsettled, not as different.
 func TestVerifyHotChunk(t *testing.T) {
 	g, _ := verified(t)
 	stop, done := make(chan struct{}), make(chan struct{})
 	g.live[0].set([]byte{1}, 9)
 	go func() {
 		defer close(done)
-		for i := byte(2); ; i += 2 { // the disk is odd there, the mirror always behind and even
+		for i := byte(2); ; i += 2 { // the disk has odd values; the lagging mirror has even ones
 			g.live[0].set([]byte{i + 1}, 9)
 			if _, err := (&device{g.owner, 0}).WriteAt([]byte{i}, 9); err != nil {
 				t.Error(err)

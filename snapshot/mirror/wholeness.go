@@ -7,23 +7,23 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// State of the content of a replica's disks, as its Identity keeps it: whole (one
-// that the guest's disks have had, as far as the guest could tell), held (in a
-// resync, with the last whole one behind it), or torn.
+// The Identity records one of three states for a replica's disks: consistent (a state that the
+// guest's disks had, as far as the guest can tell), held (in a resync, with the last consistent
+// content preserved in an undo log), or inconsistent.
 
-// Content is what a replica's disks have.
+// Content describes the consistency of a replica's disks.
 type Content struct {
-	Whole    bool // as they are
+	Whole    bool // the disks are consistent as they are
 	Followed bool // an owner's stream is being applied
-	Held     bool // the whole content of Time can be restored
-	// Unflushed: it was whole, and followed, when this host lost power or crashed. Of
-	// what came in the second before Time a part is missing.
+	Held     bool // the consistent content from Time can be restored
+	// Unflushed is set if the replica was consistent and replicating when this host crashed or lost
+	// power. Some writes from the second before Time may be missing.
 	Unflushed bool
-	Time      time.Time // of the newest whole content; the zero Time: there is none
-	Bytes     int64     // that holding it takes
+	Time      time.Time // time of the newest consistent content; zero if there is none
+	Bytes     int64     // size of the hold logs
 }
 
-// Content is what is kept of the disks' content; without an Identity, nothing.
+// Content returns the recorded consistency state. A nil Identity returns the zero Content.
 func (i *Identity) Content() Content {
 	if i == nil {
 		return Content{}
@@ -42,24 +42,24 @@ func (i *Identity) Content() Content {
 	return c
 }
 
-// SayWhole keeps, durably, that the content is whole, as of a time, and nothing held
-// any more.
+// SetConsistent durably records that the content is consistent as of the given time, and that there
+// is no hold.
 func (i *Identity) SayWhole(of time.Time) error {
 	return i.say(func(rec *identityRecord) {
 		rec.Whole, rec.Held, rec.Until = true, 0, of.UnixNano()
 	})
 }
 
-// SayHeld keeps, durably, that the disks hold their present content, which is
-// whole, and will not be.
+// SetHeld durably records that the consistent content from the given time is held, and that the
+// disks themselves are about to become inconsistent.
 func (i *Identity) SayHeld(of time.Time) error {
 	return i.say(func(rec *identityRecord) {
 		rec.Whole, rec.Held = false, of.UnixNano()
 	})
 }
 
-// SayTorn keeps, durably, that the content is not whole, nor is anything held. It
-// can be said on a full disk.
+// SetInconsistent durably records that the content is inconsistent and that there is no hold. It
+// works on a full disk.
 func (i *Identity) SayTorn() error {
 	if i == nil {
 		return nil
@@ -73,13 +73,13 @@ func (i *Identity) SayTorn() error {
 	if err := i.writeOrRemove(); err != nil {
 		return err
 	}
-	if i.stale { // removed: who finds no identity finds nothing held
+	if i.stale { // the file was removed, which also means no hold
 		return i.files.SyncDir(filepath.Dir(i.path))
 	}
 	return nil
 }
 
-// say changes the file if it does not say so already.
+// update applies change, and rewrites the file if it is stale or the consistency state has changed.
 func (i *Identity) say(change func(*identityRecord)) error {
 	if i == nil {
 		return nil
@@ -92,14 +92,14 @@ func (i *Identity) say(change func(*identityRecord)) error {
 		return nil
 	}
 	if err := i.write(); err != nil {
-		i.rec = before // what the file says now nobody knows, which stale stands for
+		i.rec = before // the file's content is unknown, and stale is set
 		return err
 	}
 	return nil
 }
 
-// lastWhole is when a whole content was known to be that of the guest's disks at
-// last, or was written to.
+// lastConsistentTime returns the time of a consistent replica's content: the recorded time or the
+// last write to an image, whichever is later.
 func (i *Identity) lastWhole(disks map[string]*undo.Disk) (time.Time, error) {
 	last := i.Content().Time
 	for _, disk := range disks {

@@ -3,33 +3,32 @@ package mirror
 import "math/bits"
 
 const (
-	// batchSize is the unit of work of the compare in bytes: at most the chunks of
-	// one HashRequest.
+	// batchSize is the number of bytes that a resync worker compares at a time. A batch must fit
+	// into one HashRequest.
 	batchSize = 1 << 20
-	// chunksPerBatch is how many sums a batch has at most. It divides 64, so that a
-	// batch lies in one word.
+	// chunksPerBatch is the maximum number of chunks in a batch. It divides 64, so a batch lies
+	// within one bitmap word.
 	chunksPerBatch = batchSize / chunkSize
 )
 
-// work is what may differ between the live disks and the replica: a bit per chunk
-// of each disk. It outlives links; see the package comment. Guarded by
-// Replicator.mu.
+// resyncBitmap has one bit per chunk that may differ between the live disks and the replica. It
+// outlives links (see the package comment) and is guarded by Replicator.mu.
 type work struct {
 	disks  []workDisk
-	todo   int       // chunks to be taken
-	active int       // batches being examined
-	left   int64     // bytes that may differ: to be taken, or being examined
-	file   *dirtyMap // nil: not kept
+	todo   int       // chunks queued for comparison
+	active int       // batches being compared
+	left   int64     // bytes that may differ, whether queued or being compared
+	file   *dirtyMap // nil if the bitmap is not stored
 }
 
 type workDisk struct {
 	size  int64
 	todo  []uint64
-	dirty []uint64 // todo, and what is being examined
-	next  int      // word to look at first
+	dirty []uint64 // todo plus the chunks being compared
+	next  int      // first word that may have todo bits
 }
 
-// newWork has nothing to do.
+// newResyncBitmap returns a bitmap with no dirty chunks.
 func newWork(disks []Disk) work {
 	w := work{disks: make([]workDisk, len(disks))}
 	for i, d := range disks {
@@ -42,7 +41,7 @@ func newWork(disks []Disk) work {
 func chunksOf(size int64) int64 { return (size + chunkSize - 1) / chunkSize }
 func wordsOf(size int64) int    { return int((chunksOf(size) + 63) / 64) }
 
-// mask has the bits of a word that stand for chunks.
+// mask returns the bits of a word that correspond to chunks inside the disk.
 func (d *workDisk) mask(word int) uint64 {
 	if over := int64(word+1)*64 - chunksOf(d.size); over > 0 {
 		return ^uint64(0) >> over
@@ -50,7 +49,7 @@ func (d *workDisk) mask(word int) uint64 {
 	return ^uint64(0)
 }
 
-// bytesOf is how many bytes the chunks of a word have.
+// bytesOf returns the total size of the chunks that set selects in a word.
 func (d *workDisk) bytesOf(word int, set uint64) int64 {
 	sum := int64(bits.OnesCount64(set)) * chunkSize
 	if last := chunksOf(d.size) - 1; last/64 == int64(word) && set&(1<<(last%64)) != 0 {
@@ -59,9 +58,8 @@ func (d *workDisk) bytesOf(word int, set uint64) int64 {
 	return sum
 }
 
-// add puts the chunks of a range of bytes, not empty, into the work. It returns
-// how many bytes could not differ before. An error means that this is not known
-// to a process after this one, and that such a process would not know it.
+// add marks the chunks of a non-empty byte range dirty, and returns the number of newly dirty
+// bytes. An error means that the next agent would load a dirty map that lacks these chunks.
 func (w *work) add(disk int, off, length int64) (added int64, err error) {
 	first, last := off/chunkSize, (off+length-1)/chunkSize
 	from, to := int(first/64), int(last/64)+1
@@ -77,7 +75,7 @@ func (w *work) add(disk int, off, length int64) (added int64, err error) {
 	})
 }
 
-// or adds the bits of words [from, to) of a disk.
+// or sets the bits returned by bitsOf in words [from, to) of a disk.
 func (w *work) or(disk, from, to int, bitsOf func(word int) uint64) (added int64, err error) {
 	d := &w.disks[disk]
 	for word := from; word < to; word++ {
@@ -99,7 +97,7 @@ func (w *work) or(disk, from, to int, bitsOf func(word int) uint64) (added int64
 	return added, w.file.keep(disk, d.dirty, from, to)
 }
 
-// addAll puts everything into the work.
+// addAll marks every chunk dirty.
 func (w *work) addAll() (err error) {
 	for i := range w.disks {
 		_, failed := w.or(i, 0, len(w.disks[i].todo), func(int) uint64 { return ^uint64(0) })
@@ -110,8 +108,8 @@ func (w *work) addAll() (err error) {
 	return err
 }
 
-// skip takes whole chunks out of the work without comparing them, and returns their bytes. No
-// batch may be active.
+// skip clears complete chunks without comparing them, and returns their size in bytes. No batch may
+// be active.
 func (w *work) skip(disk int, s span) (skipped int64) {
 	d := &w.disks[disk]
 	first, end := s.from/chunkSize, chunksOf(s.to)
@@ -125,11 +123,11 @@ func (w *work) skip(disk int, s span) (skipped int64) {
 		at += count
 	}
 	w.left -= skipped
-	_ = w.file.keep(disk, d.dirty, int(first/64), int((end+63)/64)) // as in done
+	_ = w.file.keep(disk, d.dirty, int(first/64), int((end+63)/64)) // stale dirty bits are harmless
 	return skipped
 }
 
-// within returns how many bytes of a range may differ. The range is aligned to 64 chunks.
+// dirtyBytesIn returns the number of dirty bytes in a range, which must be aligned to 64 chunks.
 func (w *work) within(disk int, off, length int64) (sum int64) {
 	d := &w.disks[disk]
 	for word := int(off / chunkSize / 64); word < min(len(d.dirty), int((off+length)/chunkSize/64)); word++ {
@@ -148,7 +146,8 @@ func (w *work) hasWholeDisk() bool {
 	return false
 }
 
-// take takes a batch, chunks in a row, out of the work; it is active until done.
+// take dequeues a batch of consecutive chunks. The batch stays active until done or requeue is
+// called.
 func (w *work) take() (disk int, off, length int64, ok bool) {
 	if w.todo == 0 {
 		return 0, 0, 0, false
@@ -172,8 +171,8 @@ func (w *work) take() (disk int, off, length int64, ok bool) {
 	return 0, 0, 0, false
 }
 
-// widen takes whole chunks behind a batch that was taken into that batch, up to a byte, as
-// far as all of them are to be taken. It returns how many bytes they have.
+// extend dequeues the complete chunks in [from, to) that follow an active batch, stopping at the
+// first chunk that is not queued. It returns the number of bytes that the batch gains.
 func (w *work) widen(disk int, from, to int64) (more int64) {
 	d := &w.disks[disk]
 	for at := from; at+chunkSize <= to; at += chunkSize {
@@ -188,8 +187,8 @@ func (w *work) widen(disk int, from, to int64) (more int64) {
 	return more
 }
 
-// done ends a batch that is equal now. What was put into the work again
-// meanwhile, or is in another batch being examined, stays.
+// done clears the chunks of a batch that now matches the replica. Chunks that were queued again
+// meanwhile, or that overlap the other active batches, stay dirty.
 func (w *work) done(disk int, off, length int64, others []span) {
 	w.active--
 	d := &w.disks[disk]
@@ -211,14 +210,14 @@ func (w *work) done(disk int, off, length int64, others []span) {
 		d.dirty[word] &^= equal
 		w.left -= d.bytesOf(word, equal)
 	}
-	// A map that still has them costs a process after this one some work only.
+	// Stale dirty bits in the file only cost the next agent some extra comparisons.
 	_ = w.file.keep(disk, d.dirty, first, last+1)
 }
 
-// failed puts a batch back.
+// requeue puts a failed batch back into the queue.
 func (w *work) failed(disk int, off, length int64) {
 	w.active--
-	_, _ = w.add(disk, off, length) // all of it is in the map still
+	_, _ = w.add(disk, off, length) // the dirty map still has these chunks
 }
 
 func (w *work) finished() bool { return w.todo == 0 && w.active == 0 }

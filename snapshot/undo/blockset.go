@@ -1,7 +1,7 @@
 package undo
 
-// blockSet is a set of block numbers, kept as bitmaps of 16384 blocks (64 MiB)
-// so that it costs 2 KiB per touched region, 32 MiB per fully touched TiB.
+// blockSet is a sparse set of block numbers, stored as one bitmap per region of 16384 blocks (64
+// MiB). It uses 2 KiB per touched region, or 32 MiB per fully touched TiB.
 type blockSet map[int64]*[256]uint64
 
 const regionBlocks = 256 * 64
@@ -11,7 +11,7 @@ func (b blockSet) has(block int64) bool {
 	return region != nil && region[block%regionBlocks/64]&(1<<(block%64)) != 0
 }
 
-// add adds the blocks from first up to, not including, end.
+// add adds the blocks in [first, end).
 func (b blockSet) add(first, end int64) {
 	for block := first; block < end; {
 		region := b[block/regionBlocks]
@@ -33,8 +33,8 @@ func (b blockSet) add(first, end int64) {
 	}
 }
 
-// missing finds the first run of blocks in [first, end) that are not in the
-// set; empty when from == to.
+// missing returns the first run of blocks in [first, end) that are not in the set. If there is
+// none, from == to.
 func (b blockSet) missing(first, end int64) (from, to int64) {
 	for from = first; from < end && b.has(from); from++ {
 	}

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// A disk that was closed while others read it can be opened at once: it is not
-// "in use" until the last of them has had its answer.
+// A disk that is closed during concurrent reads can be reopened immediately. The readers do not
+// keep it locked.
 func TestClosedUnderReadersCanBeOpened(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	for range 200 {

@@ -17,52 +17,52 @@ import (
 var (
 	// ErrClosed means that the disk was closed.
 	ErrClosed = errors.New("disk is closed")
-	// ErrRange means an access outside of the image.
+	// ErrRange means that an access lies outside the image.
 	ErrRange = errors.New("outside of the disk")
-	// ErrSize means that an image of another size is there.
+	// ErrSize means that the existing image has an unexpected size.
 	ErrSize = errors.New("disk has another size")
 	// errInUse means that another Disk has the image open.
 	errInUse = errors.New("disk is in use")
-	// ErrMarker means a marker that is not newer than the last one, or one to
-	// roll back to that is not there.
+	// ErrMarker means that a new marker is not newer than the last one, or that the requested
+	// marker or hold does not exist.
 	ErrMarker = errors.New("no such marker")
-	// ErrDamaged means that an undo segment cannot be read in full. The image
-	// can no longer be rolled back past it: compare it against the other side.
+	// ErrDamaged means that an undo segment is corrupt or truncated. The image cannot be rolled
+	// back past that segment, and must be resynced with the other host.
 	ErrDamaged = errors.New("undo segment is damaged")
 )
 
-// Disk is an image and its undo segments. Methods may be called from many
-// goroutines; overlapping writes land in the order in which they get the lock.
+// Disk is a raw image with its undo log. It is safe for concurrent use. Overlapping writes are
+// applied in the order in which they acquire the lock.
 type Disk struct {
 	path  string
 	size  int64
 	files durable.Files
 
-	mu       sync.Mutex // orders log before data, and writes among themselves
+	mu       sync.Mutex // serializes writes, and orders each log record before its data
 	image    *durable.File
-	segments []*segment // oldest first; the last one takes records
-	held     *segment   // nil: no Hold
-	retained *retention // nil: no Retain
-	view     *View      // nil: there is none
+	segments []*segment // oldest first; new records go to the last
+	held     *segment   // nil without a Hold
+	retained *retention // nil without a Retain
+	view     *View      // nil without an open View
 	since    since
-	observer Observer // nil: none
+	observer Observer // optional
 	scratch  []byte
 	closed   bool
 	fresh    bool
 
-	syncing sync.Mutex // one Sync at a time, without holding up writes
-	// reading is held by reads: a file is closed, and its lock let go, only when
-	// the last call that uses it returns.
+	syncing sync.Mutex // serializes syncs without blocking writes
+	// readMu is read-locked by reads, so that Close can wait for them. A file is closed, and its
+	// flock released, only when the last call that uses it returns.
 	reading sync.RWMutex
 }
 
-// Open opens the image at path, or makes a sparse one of size bytes, and its
-// undo segments. It locks the image against a second Disk.
+// Open opens the image at path and its undo log, creating a sparse image of size bytes if there is
+// none. It locks the image against a second Disk.
 func Open(path string, size int64) (*Disk, error) {
 	return OpenWith(durable.Files{}, path, size)
 }
 
-// OpenWith is Open with every change passing files.
+// OpenWith is like Open, but makes all file changes through files.
 func OpenWith(files durable.Files, path string, size int64) (*Disk, error) {
 	d := &Disk{path: path, size: size, files: files}
 	if err := d.open(); err != nil {
@@ -108,8 +108,8 @@ func (d *Disk) open() error {
 
 func (d *Disk) undoPath() string { return d.path + ".undo" }
 
-// Observer is called before each change of the image. undone is set for a change that brings
-// older content back.
+// Observer is called before each change to the image. undone is set if the change restores older
+// content.
 type Observer func(off, length int64, undone bool)
 
 func (o Observer) note(off, length int64, undone bool) {
@@ -125,13 +125,13 @@ func (d *Disk) Observe(o Observer) {
 	d.observer = o
 }
 
-// Fresh says that Open made the image.
+// WasCreated reports whether Open created the image.
 func (d *Disk) Fresh() bool { return d.fresh }
 
-// Size is the length of the image in bytes.
+// Size returns the size of the image in bytes.
 func (d *Disk) Size() int64 { return d.size }
 
-// Written is when the image was written to at last.
+// ModTime returns the time of the last write to the image.
 func (d *Disk) Written() (time.Time, error) {
 	info, err := os.Stat(d.path)
 	if err != nil {
@@ -140,7 +140,7 @@ func (d *Disk) Written() (time.Time, error) {
 	return info.ModTime(), nil
 }
 
-// Room is how many bytes are free, and how many there are, where the disk is.
+// FreeSpace returns the free and total bytes of the file system that holds the image.
 func (d *Disk) Room() (free, all uint64, err error) {
 	var s unix.Statfs_t
 	if err := unix.Statfs(d.path, &s); err != nil {
@@ -149,8 +149,8 @@ func (d *Disk) Room() (free, all uint64, err error) {
 	return s.Bavail * uint64(s.Bsize), s.Blocks * uint64(s.Bsize), nil
 }
 
-// ReadAt fills p from off with what is in the image now. It does not wait for
-// writes; one that happens meanwhile may be seen in part.
+// ReadAt reads the image's current content. It does not wait for writes, so it may see part of a
+// concurrent write.
 func (d *Disk) ReadAt(p []byte, off int64) (int, error) {
 	if err := d.inside(off, int64(len(p))); err != nil {
 		return 0, fmt.Errorf("read: %w", err)
@@ -164,8 +164,8 @@ func (d *Disk) ReadAt(p []byte, off int64) (int, error) {
 	return n, nil
 }
 
-// WriteAt stores p at off; what it overwrites for the first time since the last
-// marker is logged first. On an error the range may be written in part, and is
+// WriteAt writes p at off, after logging the blocks that it overwrites for the first time since the
+// last marker. After an error the range may be partly written, but everything overwritten is
 // logged.
 func (d *Disk) WriteAt(p []byte, off int64) (int, error) {
 	if err := d.inside(off, int64(len(p))); err != nil {
@@ -200,7 +200,7 @@ func (d *Disk) Zero(off, length int64) error {
 	return d.zero(off, length)
 }
 
-// zero is Zero without the log; d.mu is held.
+// zero is Zero without logging. d.mu must be held.
 func (d *Disk) zero(off, length int64) error {
 	if length == 0 {
 		return nil
@@ -227,8 +227,8 @@ func (d *Disk) inside(off, length int64) error {
 	return nil
 }
 
-// Sync makes everything written before the call durable: the undo log first,
-// then the data. Writes go on meanwhile.
+// Sync makes all earlier writes durable, first the undo log and then the data. It does not block
+// writes.
 func (d *Disk) Sync() error {
 	d.syncing.Lock()
 	defer d.syncing.Unlock()
@@ -242,15 +242,15 @@ func (d *Disk) Sync() error {
 	return nil
 }
 
-// SyncLog makes the undo log of everything written before the call durable. To
-// be called before a Rollback that has to survive a power cut.
+// SyncLog makes the undo records of all earlier writes durable. Call it before a Rollback that must
+// survive a power loss.
 func (d *Disk) SyncLog() error {
 	d.syncing.Lock()
 	defer d.syncing.Unlock()
 	return d.syncLog()
 }
 
-// syncLog is SyncLog; d.syncing is held.
+// syncLog implements SyncLog. d.syncMu must be held.
 func (d *Disk) syncLog() error {
 	d.mu.Lock()
 	if d.closed {
@@ -266,7 +266,7 @@ func (d *Disk) syncLog() error {
 	}
 	d.mu.Unlock()
 	for _, s := range logs {
-		if err := s.file.Sync(); err != nil && !errors.Is(err, os.ErrClosed) { // closed: dropped meanwhile
+		if err := s.file.Sync(); err != nil && !errors.Is(err, os.ErrClosed) { // a closed segment was dropped meanwhile
 			d.mu.Lock()
 			s.unsynced = true
 			d.mu.Unlock()
@@ -282,8 +282,8 @@ func (d *Disk) syncLog() error {
 	return nil
 }
 
-// Close closes image and segments without syncing them: when it returns, another
-// Open succeeds. A second Close is nil.
+// Close closes the image and its segments without syncing them. The image can be reopened as soon
+// as Close returns. A second Close returns nil.
 func (d *Disk) Close() error {
 	d.syncing.Lock()
 	defer d.syncing.Unlock()

@@ -13,29 +13,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// When a former owner's disk becomes the replica in place, its old content is retained as a
-// log of the blocks that are overwritten, in the format of a hold. The image and the log
-// together give the old disk, for as long as every write is logged.
+// When a former owner's disk becomes the replica in place, its diverged content is retained in a
+// log of the overwritten blocks, in the hold log format. The image and the log together reconstruct
+// the old disk, as long as every write is logged.
 
-// Retention describes the log of a disk's old content.
+// Retention configures the log that retains a disk's old content.
 type Retention struct {
-	Path string // of a log that CreateRetained has made
-	// Limit is the size at which the log is abandoned. 0 makes it strict: it has no limit, and
-	// each block is durable in it before the block is overwritten.
+	Path string // a log created by CreateRetained
+	// Limit is the size at which the log is abandoned. A limit of 0 selects strict retention: the
+	// log is unlimited, and each block is durable in the log before it is overwritten.
 	Limit int64
-	// Abandon is called before a write proceeds that the log cannot take. If it returns an
-	// error, the write fails instead.
+	// Abandon is called before a write that cannot be logged. If it returns nil, logging stops and
+	// the write proceeds. Otherwise the write fails.
 	Abandon func(why error) error
 }
 
-// retention is guarded by Disk.mu.
+// retention is an active Retention. It is guarded by Disk.mu.
 type retention struct {
 	Retention
 	log     *segment
-	checked int64 // the log's size when free space was last checked
+	checked int64 // log size at the last free space check
 }
 
-// CreateRetained creates the empty log for a disk of a size, durably.
+// CreateRetained durably creates an empty retention log for a disk of the given size.
 func CreateRetained(files durable.Files, path string, size int64) error {
 	s, err := createHold(files, path, size)
 	if err != nil {
@@ -58,7 +58,7 @@ func (d *Disk) Retain(r Retention) error {
 	return nil
 }
 
-// Retained returns the size of the log.
+// RetainedBytes returns the size of the retention log, or 0 if there is none.
 func (d *Disk) Retained() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -68,7 +68,8 @@ func (d *Disk) Retained() int64 {
 	return d.retained.log.end
 }
 
-// LimitRetention gives the log a limit. Sync flushes it from now on.
+// LimitRetention sets the limit of the retention log. From then on the log is flushed by Sync
+// rather than before each write.
 func (d *Disk) LimitRetention(limit int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -77,7 +78,7 @@ func (d *Disk) LimitRetention(limit int64) {
 	}
 }
 
-// StopRetaining closes the log, which stays as it is.
+// StopRetaining closes the retention log without deleting it.
 func (d *Disk) StopRetaining() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -91,8 +92,8 @@ func (d *Disk) stopRetaining() {
 	}
 }
 
-// retain logs what a write will overwrite. With settle, a strict log is durable afterwards.
-// d.mu is held.
+// retain logs the blocks that a write will overwrite. If flush is set, it also makes a strict log
+// durable. d.mu must be held.
 func (d *Disk) retain(off, length int64, settle bool) error {
 	r := d.retained
 	if r == nil {
@@ -134,7 +135,8 @@ func (d *Disk) retentionFits() error {
 	return nil
 }
 
-// syncRetained flushes the log while writes go on. A failure abandons the log at the next write.
+// syncRetained flushes the retention log without blocking writes. After a failure, the next write
+// abandons the log.
 func (d *Disk) syncRetained() {
 	d.mu.Lock()
 	r := d.retained
@@ -147,13 +149,13 @@ func (d *Disk) syncRetained() {
 	_ = d.syncedTo(r.log, end, r.log.file.SyncData())
 }
 
-// Diverged is a log of retained blocks that is open for reading.
+// Diverged is a retention log opened for reading.
 type Diverged struct {
 	disk *Disk
 	log  *segment
 }
 
-// OpenDiverged opens a log, which a Disk may be appending to.
+// OpenDiverged opens a retention log, which a Disk may still be appending to.
 func OpenDiverged(path string) (*Diverged, error) {
 	var head [headerSize]byte
 	file, err := os.Open(path)
@@ -181,8 +183,8 @@ func (v *Diverged) Size() int64 { return v.disk.size }
 // Close closes the log.
 func (v *Diverged) Close() error { return v.log.file.Close() }
 
-// Apply writes the retained blocks to an image. If that is a copy of the replica, it must have
-// been made before this call: the log then has every block that changed during the copy.
+// Apply writes the retained blocks to image. If image is a copy of the replica, the copy must be
+// complete before the call, so that the log has every block that changed during the copy.
 func (v *Diverged) Apply(image *os.File) error {
 	info, err := v.log.file.Stat()
 	if err != nil {

@@ -13,7 +13,8 @@ import (
 
 const retainedSize = 1 << 20
 
-// retaining opens a disk of random data with an empty log, and returns that data.
+// openRetaining opens a disk of random data with an empty retention log, and also returns the log's
+// path and the data.
 func retaining(t *testing.T, files durable.Files, r Retention) (d *Disk, log string, old []byte) {
 	t.Helper()
 	dir := t.TempDir()
@@ -30,7 +31,7 @@ func retaining(t *testing.T, files durable.Files, r Retention) (d *Disk, log str
 	return d, r.Path, old
 }
 
-// exported applies a log to a copy of the image.
+// exportOldDisk applies a retention log to a copy of the image and returns the result.
 func exported(t *testing.T, d *Disk, log string) []byte {
 	t.Helper()
 	content, err := os.ReadFile(d.path)
@@ -63,7 +64,7 @@ func TestRetainedBlocksGiveTheOldDisk(t *testing.T) {
 				_, err := d.WriteAt(bytes.Repeat([]byte{byte(step)}, int(length)), off)
 				must(t, err)
 			}
-			if step == 20 { // as after a restart of the agent
+			if step == 20 { // simulates an agent restart
 				d.StopRetaining()
 				r.Path, r.Limit = log, 1<<30
 				must(t, d.Retain(r))

@@ -1,38 +1,39 @@
-// Package undo keeps a replica's disk image together with what was overwritten
-// since each marker, so that the image can be brought back to a marker exactly.
+// Package undo stores a replica's disk image with an undo log, so that the image can be rolled back
+// exactly to an earlier marker.
 //
-// The image at PATH is raw and sparse. Beside it, the directory PATH.undo holds
-// one segment per marker: segment N has the contents that were overwritten for
-// the first time after marker N and before the next one. Without any marker
-// (a replica still being filled) nothing is logged.
+// The image at PATH is raw and sparse. The directory PATH.undo holds one segment per marker.
+// Segment N contains the old content of the blocks first overwritten between marker N and the next
+// marker. Nothing is logged while there is no marker, as during a replica's initial sync.
 //
-// It knows bytes, blocks and markers. It must not know guests, epochs, links or
-// why there is a marker.
+// The package deals in bytes, blocks and markers. It must not depend on guests, epochs, links or
+// the purpose of a marker.
 //
-// Invariants:
-//   - the record of a block's old content is in the segment before the block is
-//     overwritten (write(2) has returned). So a torn tail, which can only be the
-//     record being written when the process died, belongs to a block that was
-//     not overwritten, and is cut off at Open;
-//   - a block is logged at most once per segment, so a segment is never larger
-//     than the image plus its record headers. Where a block is there twice
-//     (two processes), the older record wins, as records are undone newest first;
-//   - records hold contents, not differences: undoing twice does no harm, so a
-//     rollback cut off at any point is simply done again;
-//   - Fold moves what only abandoned markers have logged to the one that is kept,
-//     and removes their segments after that is durable: a block may be in two
-//     segments meanwhile, and the older record, undone last, is the older content;
-//   - a hold (Hold, Restore) has a log of its own, durable before what it covers
-//     is overwritten, so that it outlives a power cut, which no marker does;
-//   - a view (View) shows a marker's content while writes go on and markers go. It
-//     costs no write that it fails: without room it ends;
-//   - an image grows only by Grow, which is told from which size; what was logged
-//     before stays good, for the new part was empty then;
-//   - markers rise. Rollback(N) leaves N as the newest marker, with nothing
-//     written after it.
+// # Invariants
 //
-// What survives: the death of the process at any instant (the page cache keeps
-// what write(2) took). A power cut does not keep the order of unsynced writes;
-// whoever opens a disk after one must compare it against the other side. A
-// rollback survives it if SyncLog came before it and it is done again after it.
+//   - A block's old content is in the segment (write(2) has returned) before the block is
+//     overwritten. A torn tail can only be the record that was being written when the process died.
+//     Its block was not overwritten, so Open truncates it.
+//   - A block is logged at most once per segment, so a segment is never larger than the image plus
+//     the record headers. If two processes logged the same block, the older record wins, because
+//     records are undone newest first.
+//   - Records hold contents, not deltas. Undoing is therefore idempotent, and an interrupted
+//     rollback is simply repeated.
+//   - Fold merges the records of abandoned markers into the segment of the retained marker, and
+//     removes their segments once the merge is durable. Meanwhile a block may be in two segments;
+//     the older record is undone last and has the older content.
+//   - A hold (see Disk.Hold and Disk.Restore) has its own log, which is made durable before a block
+//     is overwritten. Unlike a marker, a hold survives a power loss.
+//   - A View shows the content at a marker while writes continue and markers are dropped. A view
+//     never makes a write fail: it is invalidated when space runs out.
+//   - An image grows only through Grow, which is given the old size. Earlier records stay valid,
+//     because the new part was empty when they were written.
+//   - Marker numbers increase. After Rollback(N), N is the newest marker and nothing has been
+//     written since.
+//
+// # Crash safety
+//
+// A disk survives the death of the process at any point, because the page cache keeps what write(2)
+// accepted. A power loss does not preserve the order of unsynced writes, so after one the caller
+// must resync the disk with the other host. A rollback survives a power loss if SyncLog was called
+// before it and the rollback is repeated afterwards.
 package undo

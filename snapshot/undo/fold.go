@@ -11,17 +11,16 @@ import (
 	"strings"
 )
 
-// foldName is the file that says which segment a Fold is adding to.
+// foldName is the intent file that names the segment that Fold is appending to.
 const foldName = "fold"
 
-// Fold forgets the markers between keep and before, the newest one excepted,
-// without forgetting the way back to keep: what only they have logged goes over
-// to keep's segment. So markers that came to nothing cost no more than the disk
-// has bytes. Writes go on meanwhile. Cut off or failed, at a full disk for
-// example, it has changed nothing that matters, and may be called again. Without
-// a marker keep it does nothing.
+// Fold removes the markers between keep and before, except the newest marker, and merges their
+// records into keep's segment so that a rollback to keep remains possible. Abandoned markers
+// therefore take no more space than the size of the disk. Fold does not block writes. If it is
+// interrupted or fails, for example on a full disk, the log stays valid and Fold may be called
+// again. It does nothing if marker keep does not exist.
 func (d *Disk) Fold(keep, before uint64) error {
-	d.syncing.Lock() // no Rollback, Drop, Sync or Close meanwhile
+	d.syncing.Lock() // excludes Rollback, Drop, Sync and Close
 	defer d.syncing.Unlock()
 	into, between := d.foldable(keep, before)
 	if len(between) == 0 {
@@ -33,7 +32,8 @@ func (d *Disk) Fold(keep, before uint64) error {
 	return nil
 }
 
-// foldable are the segments of Fold; none of them takes records any more.
+// foldable returns the target and source segments for Fold. The current segment is never among
+// them.
 func (d *Disk) foldable(keep, before uint64) (into *segment, between []*segment) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -51,9 +51,8 @@ func (d *Disk) foldable(keep, before uint64) (into *segment, between []*segment)
 	return into, between
 }
 
-// fold copies and then removes. Undoing goes from the newest segment to the
-// oldest, so what stands in into and, until it is removed, in a later one too
-// does no harm.
+// fold copies the records and then removes the source segments. Segments are undone newest first,
+// so a block that is temporarily in both into and a later segment is harmless.
 func (d *Disk) fold(into *segment, between []*segment) error {
 	intent := filepath.Join(d.undoPath(), foldName)
 	if err := d.writeIntent(intent, into.sequence); err != nil {
@@ -86,7 +85,7 @@ func (d *Disk) fold(into *segment, between []*segment) error {
 	return d.files.Remove(intent)
 }
 
-// copyMissing adds those blocks of from's records to into that saved has not.
+// copyMissing appends to into the blocks of from that are not in saved.
 func (d *Disk) copyMissing(into, from *segment, saved blockSet) error {
 	all, err := d.verify(from)
 	if err != nil {
@@ -113,7 +112,7 @@ func (d *Disk) copyMissing(into, from *segment, saved blockSet) error {
 				piece = append(piece, content[off-r.offset:stop-r.offset]...)
 			}
 			putHeader(piece, magic, into.sequence, off, stop-off, piece[headerSize:])
-			d.mu.Lock() // Used reads the end
+			d.mu.Lock() // LogBytes reads into.end
 			err := into.append(piece)
 			d.mu.Unlock()
 			if err != nil {
@@ -126,13 +125,14 @@ func (d *Disk) copyMissing(into, from *segment, saved blockSet) error {
 	return nil
 }
 
-// blocks are the blocks that a record has, block aligned but for the disk's end.
+// blocks returns the range of blocks that a record covers. Records are block-aligned except at the
+// end of the disk.
 func (r record) blocks() (first, end int64) {
 	return r.offset / blockSize, (r.offset + r.length + blockSize - 1) / blockSize
 }
 
-// finishFold cuts off the record that a Fold was adding when the process died.
-// Its content is still in the segment it came from.
+// finishFold truncates the record that Fold was appending when the process died. The source segment
+// still has its content.
 func (d *Disk) finishFold() error {
 	path := filepath.Join(d.undoPath(), foldName)
 	raw, err := os.ReadFile(path)
@@ -150,5 +150,5 @@ func (d *Disk) finishFold() error {
 			}
 		}
 	}
-	return d.files.Remove(path) // of half an intent, too: nothing was added yet
+	return d.files.Remove(path) // also if the intent is torn: nothing was appended yet
 }

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// A Fold that was cut off at any byte leaves the way back to every marker.
+// After a Fold is interrupted at any byte, the disk still rolls back to every remaining marker.
 func TestFoldCutOff(t *testing.T) {
 	dir := t.TempDir()
 	random := rand.New(rand.NewPCG(2, 1))
@@ -36,7 +36,7 @@ func TestFoldCutOff(t *testing.T) {
 	if len(whole) <= len(old) {
 		t.Fatal("nothing was folded")
 	}
-	for _, gone := range [][]uint64{nil, {2}, {2, 3}} { // removed so far
+	for _, gone := range [][]uint64{nil, {2}, {2, 3}} { // segments removed before the interruption
 		for cut := len(old); cut <= len(whole); cut += 397 {
 			if cut+397 > len(whole) || gone != nil {
 				cut = len(whole)

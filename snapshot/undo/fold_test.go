@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// However many markers come to nothing, the log is never larger than the disk
-// has bytes for the marker that is kept, and for each of the last two.
+// However many markers are abandoned, the log stays within three times the disk size: once for the
+// retained marker and once for each of the last two.
 func TestFoldBoundsTheLog(t *testing.T) {
 	const size = 1 << 20
 	random := rand.New(rand.NewPCG(1, 1))
@@ -40,7 +40,7 @@ func TestFoldBoundsTheLog(t *testing.T) {
 	must(t, d.Fold(7, 9)) // no such marker
 }
 
-// files reads a disk and its log.
+// readDiskFiles returns the contents of an image and its undo files by path.
 func files(t *testing.T, path string) map[string][]byte {
 	t.Helper()
 	names, err := filepath.Glob(path + ".undo/*")

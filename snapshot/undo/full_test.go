@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// What cannot be kept for want of room leaves nothing behind: not a part of a file
-// that would stay until the next Open, nor a hold that was told not to be there.
+// An operation that fails on a full disk leaves nothing behind: neither a temporary file nor a hold
+// that was reported as failed.
 func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 	for name, keep := range map[string]func(*Disk) error{
 		"hold":     (*Disk).Hold,
@@ -21,7 +21,7 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			failed := 0
-			for fail := 1; failed == fail-1; fail++ { // as long as there was one to fail
+			for fail := 1; failed == fail-1; fail++ { // until no change is left to fail
 				path := filepath.Join(t.TempDir(), fmt.Sprint(fail))
 				changes := 0
 				full := durable.Files{}
@@ -37,7 +37,7 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 				before := names(t, d)
 				full.Watch = func(c durable.Change) error {
 					if !strings.HasPrefix(c.Path, path) || c.Kind == durable.Remove {
-						return nil // to remove something takes no room
+						return nil // removal needs no space
 					}
 					if changes++; changes == fail {
 						failed++
@@ -66,7 +66,7 @@ func names(t *testing.T, d *Disk) string {
 	must(t, err)
 	var list []string
 	for _, e := range entries {
-		if e.Name() != intentName { // stays until the rollback is done
+		if e.Name() != intentName { // remains until the rollback is done
 			list = append(list, e.Name())
 		}
 	}

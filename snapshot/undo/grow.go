@@ -11,17 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A disk grows while nobody has it open, and only when somebody says from which
-// size: an image that is shorter than it should be for any other reason is damaged.
+// A disk grows only while it is closed, and only if the caller states the old size. An image that
+// is too short for any other reason is damaged.
 //
-// What was logged of the smaller disk stays good: the new part was empty at every
-// earlier moment, so a rollback or a Restore leaves it empty, and it is logged as
-// any other part is from then on. The last block of a disk whose size is no
-// multiple of a block is the one that was logged in part; see record.whole.
+// Records of the smaller disk stay valid. The new part was empty at every earlier point, so
+// Rollback and Restore leave it empty, and it is logged like any other part from then on. If the
+// old size was not a multiple of the block size, the last block was logged only in part; see
+// record.fullBlocks.
 
-// Grow makes the image at path, which has from bytes or to bytes already, one of
-// to bytes, durably; what is new reads as zeroes. Cut off, it is to be done again.
-// On ErrSize and errInUse nothing was changed.
+// Grow durably extends the image at path from one size to another. The new part reads as zeroes.
+// The image may already have the new size, so an interrupted Grow is simply repeated. After ErrSize
+// or errInUse nothing has changed.
 func Grow(files durable.Files, path string, from, to int64) (err error) {
 	defer func() {
 		if err != nil {
@@ -41,7 +41,7 @@ func Grow(files durable.Files, path string, from, to int64) (err error) {
 		return err
 	}
 	switch size := info.Size(); {
-	case size == 0 && from <= to: // its making was cut off; Open makes it
+	case size == 0 && from <= to: // creation was interrupted; Open completes it
 		return nil
 	case from > to, size != from && size != to:
 		return fmt.Errorf("%w: %d bytes", ErrSize, size)
@@ -53,8 +53,8 @@ func Grow(files durable.Files, path string, from, to int64) (err error) {
 	return image.Sync()
 }
 
-// ofSmaller says whether head is the header of a segment of this disk when it was
-// smaller, or as it is.
+// isValidSegmentHeader reports whether head is a segment header for this disk, at its current size
+// or a smaller one.
 func ofSmaller(head []byte, sequence uint64, diskSize int64) bool {
 	size := int64(binary.LittleEndian.Uint64(head[16:]))
 	if size <= 0 || size > diskSize {
@@ -65,8 +65,8 @@ func ofSmaller(head []byte, sequence uint64, diskSize int64) bool {
 	return [headerSize]byte(head) == want
 }
 
-// whole are the blocks of which a record has everything: not the last one of a
-// disk that was smaller when it was logged, and ended in it.
+// fullBlocks returns the range of blocks that a record covers completely. It excludes a partial
+// block that was the end of the disk before the disk grew.
 func (r record) whole(diskSize int64) (first, end int64) {
 	first, end = r.blocks()
 	if last := r.offset + r.length; last%blockSize != 0 && last < diskSize {

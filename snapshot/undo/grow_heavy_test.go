@@ -11,8 +11,8 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// A disk that grows, again and again, goes back to every marker and to what it
-// held as if it had always been that large: the new part was empty then.
+// A disk that has grown repeatedly rolls back to every marker and to its hold, with the new part
+// reading as zeroes.
 func TestGrownDiskGoesBack(t *testing.T) {
 	for seed := range uint64(60) {
 		random := rand.New(rand.NewPCG(seed, 9))
@@ -43,7 +43,7 @@ func TestGrownDiskGoesBack(t *testing.T) {
 				must(t, d.Close())
 				larger := size + 512*int64(1+random.IntN(40))
 				must(t, Grow(durable.Files{}, path, size, larger))
-				must(t, Grow(durable.Files{}, path, size, larger)) // as after a crash
+				must(t, Grow(durable.Files{}, path, size, larger)) // repeated, as after a crash
 				d, size = mustOpen(t, path, larger), larger
 				model = append(model, make([]byte, larger-int64(len(model)))...)
 			}
@@ -62,7 +62,7 @@ func TestGrownDiskGoesBack(t *testing.T) {
 			must(t, d.CheckHold())
 			must(t, d.Restore())
 			same("what was held", held)
-			newest = 1 // Restore is not in the log of a marker that came after Hold
+			newest = 1 // Restore is not logged for markers set after Hold
 		}
 		for n := newest; n > 0; n-- {
 			if want := marks[n]; want != nil {

@@ -9,7 +9,7 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// Only an image of the size that was said grows, and only one that nobody has open.
+// Grow rejects an image that is open or does not have the stated size.
 func TestGrowRefuses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "d")
 	d := mustOpen(t, path, 10240)
@@ -28,7 +28,7 @@ func TestGrowRefuses(t *testing.T) {
 	if err := Grow(durable.Files{}, path+"x", 1, 2); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("no disk: %v", err)
 	}
-	// A segment of a larger disk is not this one's.
+	// A segment written for a larger disk is treated as damaged.
 	d = mustOpen(t, path, 10240)
 	must(t, d.Mark(1))
 	must(t, d.Close())

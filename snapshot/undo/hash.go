@@ -8,14 +8,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Sum identifies content: SHA-256 cut to 128 bits. Two chunks that differ and
-// have the same sum would stay different for good, silently, and guests choose
-// what is on their disks; so a hash that can be fooled on purpose is not enough.
-// With the SHA instructions of present CPUs it runs at 2 GB/s, faster than
-// the disks and links it serves, and chunks of zeroes do not pay it.
+// Sum is a content hash: SHA-256 truncated to 128 bits. Two different chunks with the same hash
+// would silently stay out of sync, and guests control their disk content, so the hash must resist
+// deliberate collisions. With CPU SHA extensions it runs at 2 GB/s, faster than the disks and
+// links, and all-zero chunks are not hashed at all.
 type Sum [16]byte
 
-// ChunkSize is the length of the zero chunks whose sum is known beforehand.
+// ChunkSize is the size of the chunks for which the all-zero hash is precomputed.
 const ChunkSize = 64 << 10
 
 var (
@@ -23,7 +22,7 @@ var (
 	zeroSum   = sumOf(zeroChunk[:])
 )
 
-// SumOf is the sum of p.
+// SumOf returns the hash of p.
 func SumOf(p []byte) Sum {
 	if len(p) == ChunkSize && bytes.Equal(p, zeroChunk[:]) {
 		return zeroSum
@@ -36,7 +35,7 @@ func sumOf(p []byte) Sum {
 	return Sum(full[:16])
 }
 
-// IsZero says that p holds zeroes only.
+// IsZero reports whether p contains only zeroes.
 func IsZero(p []byte) bool {
 	for len(p) > ChunkSize {
 		if !bytes.Equal(p[:ChunkSize], zeroChunk[:]) {
@@ -47,8 +46,8 @@ func IsZero(p []byte) bool {
 	return bytes.Equal(p, zeroChunk[:len(p)])
 }
 
-// Hash is the sum of [off, off+length) as it is now. It does not wait for writes.
-// A chunk that is a hole is not read: that would fill the page cache with zeroes.
+// Hash returns the hash of the current content of [off, off+length). It does not wait for writes.
+// It does not read a chunk that is a hole, which would fill the page cache with zeroes.
 func (d *Disk) Hash(off, length int64) (Sum, error) {
 	if err := d.inside(off, length); err != nil {
 		return Sum{}, fmt.Errorf("hash: %w", err)
@@ -81,7 +80,7 @@ func (d *Disk) Hash(off, length int64) (Sum, error) {
 	return Sum(hash.Sum(nil)[:16]), nil
 }
 
-// Holes returns the first holes of a range, up to limit of them.
+// Holes returns the first holes in a range, at most limit of them.
 func (d *Disk) Holes(off, length int64, limit int) (holes []Span, err error) {
 	if err := d.inside(off, length); err != nil {
 		return nil, fmt.Errorf("find holes: %w", err)
@@ -103,7 +102,7 @@ func (d *Disk) Holes(off, length int64, limit int) (holes []Span, err error) {
 			off, err = unix.Seek(fd, data, unix.SEEK_HOLE)
 			return err
 		})
-		if err != nil || off <= data { // the file system does not tell, or the data is gone again
+		if err != nil || off <= data { // SEEK_HOLE is unsupported, or the data was just discarded
 			break
 		}
 	}

@@ -9,27 +9,25 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// A hold keeps one content of the disk through a power cut, which no marker does:
-// beside the segments there is one of its own, and what a write overwrites for the
-// first time is in it durably before the write. It is apart from the markers, of
-// which it disturbs none; but a Rollback ends the truth of it.
+// A hold preserves one state of the disk across a power loss, which a marker does not. It has its
+// own log next to the segments, and a block's old content is durable in that log before the block
+// is first overwritten. A hold does not affect the markers, but a Rollback makes the hold invalid.
 //
-// A record says how far the segment was durable when it was made. What a power cut
-// may have torn or left out is behind that, and belongs to blocks that were not
-// overwritten: it is cut off. Damage before it is damage.
+// Each record stores how much of the log was durable when the record was written. Anything that a
+// power loss tore or dropped lies beyond that offset and belongs to blocks that were not
+// overwritten, so it is truncated. Corruption before that offset is reported as damage.
 
 const holdName = "hold.log"
 
 func (d *Disk) holdPath() string { return filepath.Join(d.undoPath(), holdName) }
 
-// Hold keeps the present content until Release: Restore brings it back. All that
-// was written before is durable when it returns. With a hold already there it does
-// nothing.
+// Hold preserves the current content until Release, so that Restore can bring it back. All earlier
+// writes are durable when it returns. It does nothing if a hold already exists.
 func (d *Disk) Hold() error {
 	if d.Held() {
 		return nil
 	}
-	if err := d.Sync(); err != nil { // most of it, while writes go on
+	if err := d.Sync(); err != nil { // flush the bulk without blocking writes
 		return err
 	}
 	d.mu.Lock()
@@ -62,20 +60,20 @@ func createHold(files durable.Files, path string, diskSize int64) (*segment, err
 		return nil, err
 	}
 	if err = files.SyncDir(filepath.Dir(path)); err != nil {
-		return nil, errors.Join(err, s.remove()) // a later Open must not take it for one that was kept
+		return nil, errors.Join(err, s.remove()) // a later Open must not mistake it for a valid hold
 	}
 	return s, nil
 }
 
-// Held says whether there is a hold, good or damaged.
+// HasHold reports whether a hold exists, even a damaged one.
 func (d *Disk) Held() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.held != nil
 }
 
-// CheckHold says what is wrong with the hold, if anything: ErrMarker when there is
-// none, ErrDamaged when it cannot be restored.
+// CheckHold returns ErrMarker if there is no hold, and ErrDamaged if the hold is known to be
+// damaged. It does no I/O.
 func (d *Disk) CheckHold() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -85,7 +83,7 @@ func (d *Disk) CheckHold() error {
 	return d.held.damage
 }
 
-// HoldBytes is how much the hold takes.
+// HoldBytes returns the size of the hold log.
 func (d *Disk) HoldBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -95,9 +93,9 @@ func (d *Disk) HoldBytes() int64 {
 	return d.held.end
 }
 
-// Prepare logs for the hold what a write of the range will overwrite. After
-// SyncHold, which may be of many ranges, that write has nothing to wait for.
-// Without a hold both do nothing.
+// Prepare logs the blocks that a write to the range will overwrite, in the hold and retention logs.
+// After SyncHold, which can cover many ranges, the write does not have to wait for a sync. Without
+// those logs both methods do nothing.
 func (d *Disk) Prepare(off, length int64) error {
 	if err := d.inside(off, length); err != nil {
 		return fmt.Errorf("write: %w", err)
@@ -113,9 +111,9 @@ func (d *Disk) Prepare(off, length int64) error {
 	return d.preserveIn(d.held, off, length)
 }
 
-// SyncHold makes durable what was logged for the hold; writes go on meanwhile.
+// SyncHold makes the hold and retention logs durable without blocking writes.
 func (d *Disk) SyncHold() error {
-	d.syncing.Lock() // no Release or Close meanwhile
+	d.syncing.Lock() // excludes Release and Close
 	defer d.syncing.Unlock()
 	d.syncRetained()
 	d.mu.Lock()
@@ -129,7 +127,7 @@ func (d *Disk) SyncHold() error {
 	return d.syncedTo(s, end, s.file.SyncData())
 }
 
-// syncedTo takes the result of a sync that began when the log ended at end.
+// finishSync records the result of a sync that started when the log's size was end.
 func (d *Disk) syncedTo(s *segment, end int64, err error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -141,7 +139,7 @@ func (d *Disk) syncedTo(s *segment, end int64, err error) error {
 	return nil
 }
 
-// settle is SyncHold for a caller with d.mu.
+// syncLocked makes a hold log durable. Disk.mu must be held.
 func (s *segment) settle() error {
 	if err := s.file.SyncData(); err != nil {
 		return s.doubt(err)
@@ -150,13 +148,14 @@ func (s *segment) settle() error {
 	return nil
 }
 
-// doubt is for a sync that failed: what it did not make durable no later one tells.
+// failSync marks the log damaged after a failed sync, because a later sync would not report what
+// was lost.
 func (s *segment) doubt(err error) error {
 	s.damage = fmt.Errorf("%w: it was not made durable: %w", ErrDamaged, err)
 	return fmt.Errorf("sync what is held: %w", err)
 }
 
-// VerifyHold says whether Restore would find everything that it needs.
+// VerifyHold reads the whole hold log, and returns an error if Restore could not use it.
 func (d *Disk) VerifyHold() error {
 	d.syncing.Lock()
 	defer d.syncing.Unlock()
@@ -169,9 +168,9 @@ func (d *Disk) VerifyHold() error {
 	return err
 }
 
-// Restore makes the image what it was at Hold, durably. The hold stays, so it may
-// be done again, also after a power cut; nothing may be written in between. On
-// ErrDamaged and ErrMarker, when there is no hold, nothing was changed.
+// Restore durably rolls the image back to its content at Hold. The hold remains, so Restore can be
+// repeated, even after a power loss, provided that nothing is written in between. After ErrDamaged,
+// or ErrMarker if there is no hold, nothing has changed.
 func (d *Disk) Restore() error {
 	d.syncing.Lock()
 	defer d.syncing.Unlock()
@@ -197,8 +196,8 @@ func (d *Disk) Restore() error {
 	return nil
 }
 
-// Release forgets the hold. Cut off, the hold may be there again after the next
-// Open, and not be true any more: who releases has to know that he did.
+// Release deletes the hold. After a crash the hold may reappear at the next Open with stale
+// content, so the caller must record the release durably itself.
 func (d *Disk) Release() error {
 	d.syncing.Lock()
 	defer d.syncing.Unlock()

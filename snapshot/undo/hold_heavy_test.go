@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// A hold brings back what was there, whatever was written, marked, folded, dropped
-// and opened anew since; the markers do not notice it.
+// Restore brings back the held content after any mix of writes, markers, folds and reopens, and the
+// hold does not affect the markers.
 func TestHoldBringsBackTheContent(t *testing.T) {
 	for seed := range uint64(20) {
 		random := rand.New(rand.NewPCG(seed, 5))

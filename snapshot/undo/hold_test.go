@@ -53,8 +53,8 @@ func TestHoldIsDurableBeforeTheWrite(t *testing.T) {
 	}
 }
 
-// What a power cut leaves behind the durable part is cut off; damage before it is
-// seen, and nothing is changed by it.
+// A torn tail beyond the durable part of a hold log is truncated. Corruption within the durable
+// part is detected, and leaves the image unchanged.
 func TestTornHold(t *testing.T) {
 	make4 := func(t *testing.T) (path string, ends []int64) {
 		path = filepath.Join(t.TempDir(), "d")
@@ -67,13 +67,13 @@ func TestTornHold(t *testing.T) {
 			must(t, err)
 			ends = append(ends, d.HoldBytes())
 		}
-		must(t, d.Prepare(5*65536, 4096)) // not durable, its block not written
+		must(t, d.Prepare(5*65536, 4096)) // not durable, and its block is not overwritten
 		ends = append(ends, d.HoldBytes())
 		must(t, d.Close())
 		return path, ends
 	}
 	for name, c := range map[string]struct {
-		at   int // damaged is the middle of this record
+		at   int // index of the record to corrupt
 		want error
 	}{"last, not durable": {4, nil}, "first": {0, ErrDamaged}, "header of the second": {-1, ErrDamaged}} {
 		t.Run(name, func(t *testing.T) {
@@ -103,7 +103,7 @@ func TestTornHold(t *testing.T) {
 	}
 }
 
-// A sync that failed leaves nothing that is believed.
+// A failed sync marks the hold damaged, even if a later sync succeeds.
 func TestHoldThatIsNotDurable(t *testing.T) {
 	broken := errors.New("input/output error")
 	fail := false

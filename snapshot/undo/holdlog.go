@@ -10,7 +10,7 @@ import (
 	"os"
 )
 
-// loadHold opens the hold that an earlier process left.
+// loadHold opens the hold log left by a previous process, if there is one.
 func (d *Disk) loadHold() error {
 	if _, err := os.Stat(d.holdPath()); errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -20,7 +20,8 @@ func (d *Disk) loadHold() error {
 	return err
 }
 
-// openHold opens a log in the format of a hold. The caller closes it, also after an error.
+// openHold opens a log in the hold format. The caller must close a non-nil segment, even after an
+// error.
 func (d *Disk) openHold(path string) (*segment, error) {
 	s, err := openSegment(d.files, path, 0, d.size)
 	if err != nil {
@@ -51,13 +52,12 @@ func (d *Disk) resumeHold(s *segment) error {
 		}
 		s.end = end
 	}
-	// The process that is gone may have synced none of its last ones.
+	// The previous process may not have synced its last records.
 	return s.settle()
 }
 
-// durableRecords lists the records of a hold up to the first that is not whole.
-// What is before a place that a record calls durable is not looked into, but has
-// to look like records.
+// durableRecords returns the records of a hold log up to the first incomplete one. For records that
+// a later record declares durable, it checks only the header and not the content.
 func (d *Disk) durableRecords(s *segment) (all []record, end int64, err error) {
 	var listed []record
 	var certain int64
@@ -90,8 +90,8 @@ func (d *Disk) durableRecords(s *segment) (all []record, end int64, err error) {
 	return all, end, nil
 }
 
-// nothingDurableBehind looks for a whole record behind the last that can be read
-// in a row, which says that more than that was durable.
+// checkTornTail scans the log beyond end, the end of the last readable record. It returns
+// ErrDamaged if an intact record there shows that the log was durable past end.
 func (d *Disk) nothingDurableBehind(s *segment, end int64, buf []byte) error {
 	magic := binary.LittleEndian.AppendUint32(nil, magicData)
 	zeroMagic := binary.LittleEndian.AppendUint32(nil, magicZero)
@@ -101,7 +101,7 @@ func (d *Disk) nothingDurableBehind(s *segment, end int64, buf []byte) error {
 		if err != nil && !errors.Is(err, io.EOF) {
 			return fmt.Errorf("read what is held: %w", err)
 		}
-		for at := 0; at+4 <= n; at += headerSize { // the lengths of all records are multiples of it
+		for at := 0; at+4 <= n; at += headerSize { // record lengths are multiples of headerSize
 			if word := window[at : at+4]; !bytes.Equal(word, magic) && !bytes.Equal(word, zeroMagic) {
 				continue
 			}
@@ -117,7 +117,7 @@ func (d *Disk) nothingDurableBehind(s *segment, end int64, buf []byte) error {
 	return nil
 }
 
-// recordAt reads the header at a position of a hold.
+// recordAt reads the record header at an offset in a hold log.
 func (s *segment) recordAt(diskSize, at int64) (record, error) {
 	var head [headerSize]byte
 	if _, err := s.file.ReadAt(head[:], at); err != nil {
@@ -126,7 +126,7 @@ func (s *segment) recordAt(diskSize, at int64) (record, error) {
 	return parseHeader(head[:], binary.LittleEndian.Uint64(head[24:]), diskSize, at)
 }
 
-// verifyHold lists the records after checking every one.
+// verifyHold checks and returns all records of a hold log.
 func (d *Disk) verifyHold(s *segment) ([]record, error) {
 	if s.damage != nil {
 		return nil, s.damage

@@ -18,15 +18,15 @@ import (
 	"vmctl/store/seedtest"
 )
 
-// killedDisk is the size of the disk that a killed process writes.
+// killedDiskSize is the size of the disk that the killed process writes.
 const killedDisk = 4 << 20
 
-// killVariable makes the test binary the process that gets killed; its value is
-// the path of the disk.
+// killVariable is the environment variable that turns the test binary into the writer process. Its
+// value is the path of the disk.
 const killVariable = "UNDO_TEST_WRITER"
 
-// TestMain puts the tests' directories on tmpfs, where an fsync costs nothing:
-// what a kill leaves is the same there.
+// TestMain puts the test directories on a tmpfs, where fsync is free and a kill has the same
+// effect.
 func TestMain(m *testing.M) {
 	if path := os.Getenv(killVariable); path != "" {
 		writeUntilKilled(path)
@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 	os.Exit(shmtest.Main(m))
 }
 
-// change is the n-th write of a seed; everyone computes the same.
+// nthWrite returns write number n for a seed. Parent and child compute the same value.
 func change(seed, n uint64) (off int64, p []byte) {
 	random := rand.New(rand.NewPCG(seed, n))
 	length := []int{512, 4096, 65536, 1 << 20}[random.IntN(4)]
@@ -46,11 +46,11 @@ func change(seed, n uint64) (off int64, p []byte) {
 	return random.Int64N(int64(killedDisk-length)/512) * 512, p
 }
 
-// changesPerMark is how many writes there are between two markers.
+// changesPerMark is the number of writes between two markers.
 const changesPerMark = 20
 
-// writeUntilKilled sets marker k after k*changesPerMark writes, says so, and
-// never ends on its own. Older markers are dropped, two are kept.
+// writeUntilKilled sets marker k after k*changesPerMark writes and prints k. It keeps the last two
+// markers, and returns only on an error.
 func writeUntilKilled(path string) {
 	seed, _ := strconv.ParseUint(os.Getenv("UNDO_TEST_SEED"), 10, 64)
 	d, err := Open(path, killedDisk)
@@ -75,7 +75,7 @@ func writeUntilKilled(path string) {
 	fmt.Println("error:", err)
 }
 
-// imageAt is what the disk had at a marker.
+// imageAt returns the expected content of the disk at a marker.
 func imageAt(seed, mark uint64) []byte {
 	image := make([]byte, killedDisk)
 	for n := range mark * changesPerMark {
@@ -88,8 +88,8 @@ func imageAt(seed, mark uint64) []byte {
 	return image
 }
 
-// A process that writes is killed at a random moment; the disk, opened again,
-// rolls back to its last marker exactly, and then to the one before.
+// After the writer is killed at a random point, the reopened disk rolls back exactly to its last
+// marker and then to the earlier ones.
 func TestKilledWriterRollsBackExactly(t *testing.T) {
 	random := seedtest.New()
 	for seed := range uint64(8) {
@@ -143,8 +143,8 @@ func FuzzParseHeader(f *testing.F) {
 	})
 }
 
-// FuzzSegment opens a disk on any segment: it must open, and a rollback either
-// refuses or works.
+// FuzzSegment opens a disk with an arbitrary segment. Open must succeed, and Rollback must either
+// work or return an error.
 func FuzzSegment(f *testing.F) {
 	path := filepath.Join(f.TempDir(), "disk")
 	d, err := Open(path, 16<<10)

@@ -22,8 +22,8 @@ func segmentPath(dir string, sequence uint64) string {
 	return filepath.Join(dir, fmt.Sprintf("%016x%s", sequence, segmentSuffix))
 }
 
-// loadSegments opens the segments that are there, and finishes a rollback that
-// was cut off: until it is done the image is at no marker.
+// loadSegments opens the existing segments. It also finishes an interrupted rollback, because until
+// then the image matches no marker.
 func (d *Disk) loadSegments() error {
 	if err := d.loadHold(); err != nil {
 		return err
@@ -32,7 +32,7 @@ func (d *Disk) loadSegments() error {
 	if err != nil {
 		return err
 	}
-	for _, entry := range entries { // in the order of names, so of sequences
+	for _, entry := range entries { // sorted by name, and so by sequence
 		name, isSegment := strings.CutSuffix(entry.Name(), segmentSuffix)
 		sequence, err := strconv.ParseUint(name, 16, 64)
 		if !isSegment || err != nil || len(name) != 16 {
@@ -58,7 +58,7 @@ func (d *Disk) loadSegments() error {
 	return d.finishRollback()
 }
 
-// current is the segment that takes records, nil when there is no marker.
+// current returns the segment that receives new records, or nil if there is no marker.
 func (d *Disk) current() *segment {
 	if len(d.segments) == 0 {
 		return nil
@@ -66,8 +66,8 @@ func (d *Disk) current() *segment {
 	return d.segments[len(d.segments)-1]
 }
 
-// Mark names the present content sequence, which must be newer than every
-// marker there is. What is overwritten from now on is kept for it.
+// Mark sets a marker for the current content. sequence must be greater than that of every existing
+// marker. Blocks overwritten from now on are logged for this marker.
 func (d *Disk) Mark(sequence uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -89,7 +89,7 @@ func (d *Disk) Mark(sequence uint64) error {
 	return nil
 }
 
-// Marks lists the markers the disk can be rolled back to, oldest first.
+// Marks returns the markers that the disk can be rolled back to, oldest first.
 func (d *Disk) Marks() []uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -100,7 +100,7 @@ func (d *Disk) Marks() []uint64 {
 	return marks
 }
 
-// Used is how many bytes the undo segments have.
+// LogBytes returns the total size of the undo segments.
 func (d *Disk) Used() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -111,10 +111,10 @@ func (d *Disk) Used() int64 {
 	return used
 }
 
-// Drop forgets the markers older than before. When that is all of them, nothing
-// is logged until the next Mark.
+// Drop removes the markers older than before. If no marker remains, nothing is logged until the
+// next Mark.
 func (d *Disk) Drop(before uint64) error {
-	d.syncing.Lock() // a segment being synced is not closed
+	d.syncing.Lock() // do not close a segment that is being synced
 	defer d.syncing.Unlock()
 	d.mu.Lock()
 	if d.closed {
@@ -128,7 +128,7 @@ func (d *Disk) Drop(before uint64) error {
 	old := d.segments[:keep]
 	d.segments = slices.Clone(d.segments[keep:])
 	d.mu.Unlock()
-	for _, s := range old { // oldest first: what is left after a crash has no gap
+	for _, s := range old { // oldest first, so that a crash leaves no gap
 		if err := s.remove(); err != nil {
 			return fmt.Errorf("drop marker %d of %s: %w", s.sequence, d.path, err)
 		}
@@ -136,8 +136,8 @@ func (d *Disk) Drop(before uint64) error {
 	return nil
 }
 
-// preserve logs those blocks of the range that are not in the current segment,
-// and those that are not in the hold, durably. d.mu is held.
+// preserve logs the old content of a range in every active log that lacks it: the retention log,
+// the hold log (durably), the current segment and the view. d.mu must be held.
 func (d *Disk) preserve(off, length int64) error {
 	if d.closed {
 		return fmt.Errorf("write %s: %w", d.path, ErrClosed)
@@ -160,7 +160,7 @@ func (d *Disk) preserve(off, length int64) error {
 	return nil
 }
 
-// preserveIn logs those blocks of the range that are not in s; d.mu is held.
+// preserveIn logs the blocks of a range that s does not have yet. d.mu must be held.
 func (d *Disk) preserveIn(s *segment, off, length int64) error {
 	if s == nil || s.damage != nil || length == 0 {
 		return nil
@@ -178,10 +178,10 @@ func (d *Disk) preserveIn(s *segment, off, length int64) error {
 	}
 }
 
-// seekAbove is the length of a run from which asking for holes beats reading.
+// seekThreshold is the run length from which looking for holes is cheaper than reading.
 const seekAbove = 256 << 10
 
-// preserveRun logs [off, end), block aligned, none of which is logged.
+// preserveRun logs the block-aligned range [off, end), none of which is in s yet.
 func (d *Disk) preserveRun(s *segment, off, end int64) error {
 	for off < end {
 		stop := min(off+maxRecord, end)
@@ -210,8 +210,7 @@ func (d *Disk) preserveRun(s *segment, off, end int64) error {
 	return nil
 }
 
-// preservePiece logs one record. A hole may be of any length, else it is at
-// most maxRecord.
+// preservePiece logs one record. A hole may have any length, and data at most maxRecord bytes.
 func (d *Disk) preservePiece(s *segment, off, end int64, hole bool) (zero bool, err error) {
 	length := end - off
 	if !hole {
@@ -232,8 +231,8 @@ func (d *Disk) preservePiece(s *segment, off, end int64, hole bool) (zero bool, 
 	return true, s.append(head[:])
 }
 
-// nextData is the position of the first data at or behind off, the disk's size
-// if there is none.
+// nextData returns the offset of the first data at or after off, or the disk's size if there is
+// none.
 func (d *Disk) nextData(off int64) (int64, error) {
 	var at int64
 	err := d.image.Control(func(fd int) (err error) {
@@ -246,12 +245,12 @@ func (d *Disk) nextData(off int64) (int64, error) {
 	case errors.Is(err, unix.ENXIO):
 		return d.size, nil
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.EOPNOTSUPP):
-		return off, nil // a file system that does not tell
+		return off, nil // the file system does not support SEEK_DATA
 	}
 	return 0, fmt.Errorf("find data in %s at %d: %w", d.path, off, err)
 }
 
-// readContent reads and verifies the data of a record; nil means zeroes.
+// readContent reads and verifies the data of a record. It returns nil for a record of zeroes.
 func (s *segment) readContent(r record, buf []byte) ([]byte, error) {
 	var content []byte
 	if r.magic == magicData {

@@ -13,13 +13,12 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// intentName is the file that says which marker a rollback is under way to.
+// intentName is the intent file that names the target marker of a rollback in progress.
 const intentName = "rollback"
 
-// Rollback brings the image back to marker to, exactly, makes it durable, and
-// forgets the newer markers. On ErrMarker and ErrDamaged nothing was changed.
-// Cut off by the end of the process, it is finished by the next Open; it may also
-// be called again, which is the caller's business after a power cut: see SyncLog.
+// Rollback restores the image exactly to marker to, makes it durable, and removes the newer
+// markers. After ErrMarker or ErrDamaged nothing has changed. If the process dies, the next Open
+// finishes the rollback. After a power loss the caller must call Rollback again; see SyncLog.
 func (d *Disk) Rollback(to uint64) error {
 	d.syncing.Lock()
 	defer d.syncing.Unlock()
@@ -34,7 +33,8 @@ func (d *Disk) Rollback(to uint64) error {
 	return nil
 }
 
-// IsAt says whether nothing was written since a marker, so that there is nothing to undo.
+// IsAt reports whether marker is the newest marker and nothing was written since, so that there is
+// nothing to undo.
 func (d *Disk) IsAt(marker uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -55,7 +55,7 @@ func (d *Disk) rollback(to uint64) error {
 	if d.isAt(to) {
 		return d.image.Sync()
 	}
-	// All is read and verified before the first byte changes.
+	// Verify all records before changing the image.
 	logs := make([][]record, len(d.segments))
 	for i := first; i < len(d.segments); i++ {
 		var err error
@@ -81,16 +81,16 @@ func (d *Disk) rollback(to uint64) error {
 		}
 		d.segments = d.segments[:last]
 	}
-	// Its records stay: they are what the image has now, and as long as they are
-	// there this can be done again from whatever a power cut leaves of the others.
+	// The target segment keeps its records. They match the image now, and they allow the rollback
+	// to be repeated whatever a power loss leaves of the other segments.
 	if err := d.segments[first].resume(d.size); err != nil {
 		return err
 	}
 	return d.files.Remove(intent)
 }
 
-// writeIntent says under a name what is under way; it is there in whole or not
-// at all while this process' writes are.
+// writeIntent writes an intent file that names a marker. The write is atomic if the process dies,
+// but is not synced.
 func (d *Disk) writeIntent(path string, to uint64) error {
 	file, err := d.files.Place(path, func(file *durable.File) error {
 		_, err := file.Write(strconv.AppendUint(nil, to, 10))
@@ -102,7 +102,7 @@ func (d *Disk) writeIntent(path string, to uint64) error {
 	return file.Close()
 }
 
-// verify lists the records of a segment after checking every one.
+// verify checks and returns all records of a segment.
 func (d *Disk) verify(s *segment) ([]record, error) {
 	if s.damage != nil {
 		return nil, fmt.Errorf("segment %d: %w", s.sequence, s.damage)
@@ -144,7 +144,7 @@ func (d *Disk) undo(s *segment, all []record) error {
 	return nil
 }
 
-// finishRollback completes a rollback that was cut off, at Open.
+// finishRollback completes an interrupted rollback during Open.
 func (d *Disk) finishRollback() error {
 	path := filepath.Join(d.undoPath(), intentName)
 	raw, err := os.ReadFile(path)
@@ -155,7 +155,7 @@ func (d *Disk) finishRollback() error {
 		return err
 	}
 	to, err := strconv.ParseUint(strings.TrimSpace(string(raw)), 10, 64)
-	if err != nil { // torn by a power cut: who rolled back has to know and do it again
+	if err != nil { // torn by a power loss; the caller must repeat the rollback
 		return d.files.Remove(path)
 	}
 	if err := d.rollback(to); err != nil {
@@ -164,9 +164,9 @@ func (d *Disk) finishRollback() error {
 	return nil
 }
 
-// Discard deletes the undo segments beside the image at path, which no Disk may
-// have open. The image itself stays, as it is: whoever does this compares it
-// against the other side. It is the way on when Open says ErrDamaged.
+// Discard deletes the undo log of the image at path, which must not be open. The image is left
+// unchanged, and the caller must resync it with the other host. Use Discard to recover when Open
+// returns ErrDamaged.
 func Discard(path string) error {
 	if err := os.RemoveAll(path + ".undo"); err != nil {
 		return fmt.Errorf("discard the undo log of %s: %w", path, err)

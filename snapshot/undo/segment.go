@@ -11,8 +11,8 @@ import (
 
 const (
 	blockSize = 4 << 10 // unit of logging
-	maxRecord = 1 << 20 // most data bytes in one record
-	// headerSize is the length of a segment's and of a record's header.
+	maxRecord = 1 << 20 // maximum data bytes in one record
+	// headerSize is the size of both a segment header and a record header.
 	headerSize = 32
 
 	magicSegment = 0x31676573 // "seg1"
@@ -22,26 +22,27 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// segment is one undo file. Its fields are guarded by Disk.mu; the file may be
-// synced without it.
+// segment is one undo log file. Its fields are guarded by Disk.mu, but the file may be synced
+// without the lock.
 type segment struct {
 	sequence uint64
 	path     string
 	files    durable.Files
 	file     *durable.File
-	end      int64 // where the next record goes
+	end      int64 // offset of the next record
 	saved    blockSet
-	unsynced bool  // has records that no Sync has seen
-	damage   error // why it cannot be undone; it takes no more records
+	unsynced bool  // has records that are not synced yet
+	damage   error // why the segment cannot be undone; if set, it accepts no records
 
-	// noted, if set, hears where the content of a range is.
+	// onRecord, if set, is called with the disk range and the data offset of each new record.
 	noted func(off, length, data int64, zero bool)
 
-	hold   bool  // it is the hold's, see hold.go
-	synced int64 // of a hold: as far as that it is durable
+	hold   bool  // the segment is a hold log; see hold.go
+	synced int64 // durable size of a hold log
 }
 
-// stamp goes into the records that are appended now.
+// stamp returns the value for the header of new records: the durable size in a hold log, and
+// otherwise the marker's sequence number.
 func (s *segment) stamp() uint64 {
 	if s.hold {
 		return uint64(s.synced)
@@ -49,17 +50,17 @@ func (s *segment) stamp() uint64 {
 	return s.sequence
 }
 
-// record is one header: which content it keeps, and where its data is.
+// record is a parsed record header: the disk range that it preserves, and the location of its data.
 type record struct {
 	magic  uint32
 	sum    uint32
 	offset int64
 	length int64
 	stamp  uint64
-	data   int64 // position of the data in the segment
+	data   int64 // offset of the data in the segment
 }
 
-// putHeader fills head for content (nil for zeroes) and seals it.
+// putHeader fills in head, including the checksum over content, which is nil for zeroes.
 func putHeader(head []byte, magic uint32, sequence uint64, offset, length int64, content []byte) {
 	binary.LittleEndian.PutUint32(head, magic)
 	binary.LittleEndian.PutUint64(head[8:], uint64(offset))
@@ -74,8 +75,8 @@ func checksum(head, content []byte) uint32 {
 	return crc32.Update(sum, castagnoli, content)
 }
 
-// parseHeader reads the record header at position at of a segment. What it
-// accepts lies inside the disk; the content is not checked yet.
+// parseHeader parses the record header found at offset at of a segment. It checks that the range
+// lies inside the disk, but does not verify the content.
 func parseHeader(head []byte, sequence uint64, diskSize, at int64) (record, error) {
 	r := record{
 		magic:  binary.LittleEndian.Uint32(head),
@@ -101,7 +102,7 @@ func parseHeader(head []byte, sequence uint64, diskSize, at int64) (record, erro
 	return r, nil
 }
 
-// next is the position behind the record.
+// next returns the offset that follows the record.
 func (r record) next() int64 {
 	if r.magic == magicZero {
 		return r.data
@@ -109,9 +110,9 @@ func (r record) next() int64 {
 	return r.data + r.length
 }
 
-// longest is how many bytes the longest content of records takes. Most logs of an
-// epoch are short: room for what a record may have would take longer to clear than
-// they to read.
+// maxContentLength returns the size of the largest data record. Callers size their buffers with it,
+// because most segments are so short that zeroing maxRecord bytes would take longer than reading
+// them.
 func longest(all []record) (n int64) {
 	for _, r := range all {
 		if r.magic == magicData {
@@ -121,8 +122,7 @@ func longest(all []record) (n int64) {
 	return n
 }
 
-// createSegment makes an empty segment. It appears under its name complete or
-// not at all.
+// createSegment atomically creates an empty segment.
 func createSegment(files durable.Files, dir string, sequence uint64, diskSize int64) (*segment, error) {
 	s := &segment{files: files, sequence: sequence, path: segmentPath(dir, sequence), end: headerSize, saved: blockSet{}, unsynced: true}
 	var err error
@@ -138,8 +138,8 @@ func createSegment(files durable.Files, dir string, sequence uint64, diskSize in
 	return s, nil
 }
 
-// openSegment opens a segment that is there. A segment that does not look right
-// is opened as damaged: the disk stays usable, its rollback does not.
+// openSegment opens an existing segment. A segment with a bad header is opened as damaged: the disk
+// remains usable, but cannot be rolled back past the segment.
 func openSegment(files durable.Files, path string, sequence uint64, diskSize int64) (*segment, error) {
 	file, err := files.Open(path, 0)
 	if err != nil {
@@ -158,8 +158,8 @@ func openSegment(files durable.Files, path string, sequence uint64, diskSize int
 	return s, nil
 }
 
-// records lists the records; torn is the position of an incomplete last one, or
-// the end.
+// records returns the segment's records. torn is the offset of an incomplete last record, or else
+// the end of the segment.
 func (s *segment) records(diskSize int64) (all []record, torn int64, err error) {
 	var head [headerSize]byte
 	at := int64(headerSize)
@@ -180,8 +180,8 @@ func (s *segment) records(diskSize int64) (all []record, torn int64, err error) 
 	return all, at, nil
 }
 
-// resume prepares the newest segment of an opened disk for more records: it
-// cuts off a torn tail and learns which blocks are logged.
+// resume prepares an existing segment for more records. It truncates a torn tail and rebuilds the
+// set of logged blocks.
 func (s *segment) resume(diskSize int64) error {
 	s.saved = blockSet{}
 	if s.damage != nil {
@@ -207,8 +207,8 @@ func (s *segment) resume(diskSize int64) error {
 	return nil
 }
 
-// append writes a sealed record. After a failure the segment ends where it did,
-// or takes no more records.
+// append writes an encoded record. After a failure the segment is truncated to its previous size,
+// or else marked damaged.
 func (s *segment) append(raw []byte) error {
 	if _, err := s.file.WriteAt(raw, s.end); err != nil {
 		if cut := s.file.Truncate(s.end); cut != nil {

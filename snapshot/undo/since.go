@@ -2,12 +2,12 @@ package undo
 
 import "slices"
 
-// since has the blocks that were written since a view that somebody has kept: who keeps a later
-// one needs nothing else. Disk.mu guards it. What ends this process ends it.
+// changeTracker tracks the blocks written since the last view that was saved as a snapshot, so that
+// the next snapshot can be incremental. It is guarded by Disk.mu and kept only in memory.
 type since struct {
-	kept   string // name of the view; empty: there is none
+	kept   string // name of the last saved view, or empty
 	blocks blockSet
-	taken  string // of the last view, which may be kept yet; empty: there is none
+	taken  string // name of the latest view if it is not saved yet, or empty
 	later  blockSet
 }
 
@@ -24,11 +24,11 @@ func (s *since) note(off, length int64) {
 	}
 }
 
-// forget is for a disk that went back.
+// reset discards the tracking after a rollback.
 func (s *since) forget() { s.kept, s.taken = "", "" }
 
-// Kept says that somebody has kept the view of this name: from now on what is written since then
-// is known, and not what was since an earlier one.
+// MarkViewSaved records that the named view was saved as a snapshot. From then on Changed tracks
+// writes relative to that view instead of the previous one.
 func (d *Disk) Kept(name string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -37,17 +37,19 @@ func (d *Disk) Kept(name string) {
 	}
 }
 
-// LastKept is the name of the view that was kept last, if what has changed since is known.
+// LastSavedView returns the name of the last saved view, or "" if the changes since that view are
+// unknown.
 func (d *Disk) LastKept() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.since.kept
 }
 
-// Span is the bytes from Start to before End.
+// Span is the byte range [Start, End).
 type Span struct{ Start, End int64 }
 
-// Changed is where the disk may differ from the view of that name, in order; false: it is not known.
+// Changed returns the ranges in which the disk may differ from the named saved view, in ascending
+// order. known is false if that view is not tracked.
 func (d *Disk) Changed(name string) (spans []Span, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -57,7 +59,8 @@ func (d *Disk) Changed(name string) (spans []Span, known bool) {
 	return d.spans(d.since.blocks), true
 }
 
-// SinceView returns what was written since the marker of the last view, if that has this name.
+// SinceView returns the ranges written since the marker of the latest view. known is false if that
+// view has another name or is no longer tracked.
 func (d *Disk) SinceView(name string) (spans []Span, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -11,14 +11,13 @@ import (
 	"testing"
 )
 
-// Random writes with markers, reopening and dropping in between: a rollback
-// equals the copy taken at the marker, whatever came after.
+// After random writes, markers, reopens and drops, a rollback matches the copy taken at the marker.
 func TestRollbackEqualsTheCopy(t *testing.T) {
 	for seed := range uint64(25) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			random := rand.New(rand.NewPCG(seed, 7))
-			size := int64(1<<20 + random.IntN(9000)) // seldom a multiple of a block
+			size := int64(1<<20 + random.IntN(9000)) // rarely a multiple of the block size
 			path := filepath.Join(t.TempDir(), "disk")
 			d := mustOpen(t, path, size)
 			model := make([]byte, size)

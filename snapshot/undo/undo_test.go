@@ -38,7 +38,7 @@ func content(t testing.TB, d *Disk) []byte {
 	return all
 }
 
-// scribble does one random change, the same to the disk and to a copy.
+// changeRandomly applies one random write or zeroing to both the disk and the model.
 func scribble(t testing.TB, random *rand.Rand, d *Disk, model []byte) {
 	t.Helper()
 	size := int(d.Size())
@@ -73,7 +73,7 @@ func TestABlockIsLoggedOncePerMarker(t *testing.T) {
 	if got := d.Used() - empty; got != headerSize+4096 {
 		t.Fatalf("a hundred writes of a block logged %d bytes", got)
 	}
-	_, err = d.WriteAt(bytes.Repeat(block, 4), 0) // one of the four is there
+	_, err = d.WriteAt(bytes.Repeat(block, 4), 0) // one of the four blocks is already logged
 	must(t, err)
 	if got := d.Used() - empty; got > 4*4096+4*headerSize {
 		t.Fatalf("logged again: %d bytes", got)
@@ -142,8 +142,8 @@ func TestOpenAgainstClosedAndResized(t *testing.T) {
 	}
 }
 
-// Every way to cut the newest segment off leaves a disk that rolls back, since
-// the record that is cut is of a block that was not overwritten.
+// The disk rolls back wherever the newest segment is truncated, because the torn record belongs to
+// a block that was not overwritten.
 func TestTornTailIsCutOff(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	const size = 64 << 10
@@ -215,7 +215,7 @@ func TestDamageIsFoundBeforeAnythingChanges(t *testing.T) {
 	}
 }
 
-// A rollback that was cut off anywhere is finished by Open.
+// Open finishes a rollback that was interrupted at any step.
 func TestCutOffRollbackIsFinished(t *testing.T) {
 	const size = 256 << 10
 	build := func(t *testing.T) (string, []byte) {
@@ -237,7 +237,7 @@ func TestCutOffRollbackIsFinished(t *testing.T) {
 		must(t, d.Close())
 		return path, want
 	}
-	for undone := range 5 { // how many of the segments 4, 3, 2 were undone, then removed
+	for undone := range 5 { // how many of segments 4, 3 and 2 were undone, then removed
 		t.Run(fmt.Sprint(undone), func(t *testing.T) {
 			path, want := build(t)
 			d := mustOpen(t, path, size)
@@ -301,7 +301,7 @@ func BenchmarkOverwrite(b *testing.B) {
 	}
 }
 
-// TestRollbackToWhereItIs: a guest waits for it, so nothing is written.
+// A rollback to the current state writes nothing, because a guest is waiting for it.
 func TestRollbackToWhereItIs(t *testing.T) {
 	var changes []durable.Kind
 	files := durable.Files{Watch: func(c durable.Change) error { changes = append(changes, c.Kind); return nil }}

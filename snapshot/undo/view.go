@@ -14,39 +14,40 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrView means that a view has ended: the disk went back to a marker, or was let go of, or there
-// was no room for what was overwritten.
+// ErrViewInvalid means that a view can no longer be read: the disk was rolled back, the view was
+// closed, or there was no space for the overwritten blocks.
 var ErrView = errors.New("the view of the disk has ended")
 
-// View is a disk as it was at a marker, while writes go on and markers come and go. What it needs
-// of the segments it reads from their files, which stay as long as it has them open. What is
-// overwritten since it began is in a file of its own that has no name.
+// View is a read-only image of a disk at a marker. It stays valid while writes continue and markers
+// are set or dropped. It reads older content from the segment files, which it keeps open. Blocks
+// overwritten after the view was opened go to an unlinked file of its own.
 type View struct {
 	disk   *Disk
 	size   int64
-	files  []*durable.File // the older ones first; the last one is log's
-	log    *segment        // takes records under Disk.mu
-	looked int64           // how long log was when it was looked for room last
+	files  []*durable.File // oldest first; the last is the file of log
+	log    *segment        // appended to under Disk.mu
+	looked int64           // size of log at the last free space check
 
 	mu    sync.RWMutex
-	where map[int64]*[regionSpan]place // by region
+	where map[int64]*[regionSpan]place // keyed by region number
 	ended error
 }
 
-// place is where an older content of a block is: 0: nowhere, so the image has it.
+// location encodes the file and offset of a block's old content. 0 means that the image still has
+// the content.
 type place uint64
 
-// regionSpan is how many blocks an entry of View.where has: 1 MiB.
+// regionSpan is the number of blocks per entry of View.locations, which covers 1 MiB.
 const regionSpan = 256
 
-// blank is for a block that was zero.
+// zeroLocation marks a block that contained only zeroes.
 const blank place = 1
 
-// placeFile is where the bits begin that are the number of the file and 1.
+// locationFileShift is the position of the bits in a location that hold the file index plus 1.
 const placeFile = 48
 
-// View shows the disk as it was at a marker, for somebody who may keep that by this name. There is
-// one at a time.
+// View opens a view of the disk at a marker. name identifies the view to MarkViewSaved. Only one
+// view can be open at a time.
 func (d *Disk) View(marker uint64, name string) (_ *View, err error) {
 	v := &View{disk: d, size: d.size, where: map[int64]*[regionSpan]place{}}
 	defer func() {
@@ -61,7 +62,7 @@ func (d *Disk) View(marker uint64, name string) (_ *View, err error) {
 	if err != nil {
 		return nil, err
 	}
-	// The oldest content counts: it is noted last.
+	// The oldest content wins, so index it last.
 	for i, s := range slices.Backward(older) {
 		all, _, err := s.records(v.size)
 		if err != nil {
@@ -81,8 +82,8 @@ func (d *Disk) View(marker uint64, name string) (_ *View, err error) {
 	return v, nil
 }
 
-// begin has everything that is overwritten from now on kept for the view, and gives the segments
-// that have what was overwritten since the marker.
+// begin starts logging overwritten blocks for the view, and returns the segments that hold the
+// blocks overwritten since the marker.
 func (v *View) begin(marker uint64, name string) (older []*segment, err error) {
 	d := v.disk
 	d.mu.Lock()
@@ -123,7 +124,7 @@ func (v *View) begin(marker uint64, name string) (older []*segment, err error) {
 	return older, nil
 }
 
-// letGo closes the files of a view that has not begun.
+// closeFiles closes the view's files.
 func (v *View) letGo() (err error) {
 	for _, file := range v.files {
 		err = errors.Join(err, file.Close())
@@ -132,14 +133,15 @@ func (v *View) letGo() (err error) {
 	return err
 }
 
-// note says where the content of some blocks is. What was noted before does not count any more.
+// index records the location of a range's old content, replacing earlier entries.
 func (v *View) note(file int, off, length, data int64, zero bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.set(file, off, length, data, zero, true)
 }
 
-// noteNew is note for what is overwritten now: an older content counts more.
+// indexNew is index for blocks that are being overwritten now. Existing entries are older and take
+// precedence.
 func (v *View) noteNew(file int, off, length, data int64, zero bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -163,7 +165,7 @@ func (v *View) set(file int, off, length, data int64, zero, replace bool) {
 	}
 }
 
-// find is where the content of a block is.
+// find returns the location of a block's content.
 func (v *View) find(block int64) place {
 	region := v.where[block/regionSpan]
 	if region == nil {
@@ -172,11 +174,11 @@ func (v *View) find(block int64) place {
 	return region[block%regionSpan]
 }
 
-// Size is the length of the disk in bytes.
+// Size returns the size of the disk in bytes.
 func (v *View) Size() int64 { return v.size }
 
-// ReadAt reads what the disk had. The image comes first: what is overwritten meanwhile is noted by
-// the time that it is looked for.
+// ReadAt reads the content at the marker. It must read the image first: a block that is overwritten
+// concurrently is then indexed by the time patch looks it up.
 func (v *View) ReadAt(p []byte, off int64) (n int, err error) {
 	if off < 0 || off > v.size {
 		return 0, fmt.Errorf("read: %w", ErrRange)
@@ -193,20 +195,20 @@ func (v *View) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, err
 }
 
-// older is a piece of what is read, and where its older content is.
+// overlay is a part of a read buffer, and the location of the old content that belongs there.
 type older struct {
 	into []byte
 	at   place
 	skip int64
 }
 
-// patch puts older content over what the image has now.
+// patch overwrites the current image data in p with the old content.
 func (v *View) patch(p []byte, off int64) error {
 	pieces, err := v.olderOf(p, off)
 	if err != nil {
 		return err
 	}
-	for _, o := range pieces { // no write of the guest waits for this
+	for _, o := range pieces { // no lock is held, so guest writes do not wait
 		file, data := v.files[o.at>>placeFile-1], int64(o.at&(1<<placeFile-1))
 		if _, err := file.ReadAt(o.into, data+o.skip); err != nil {
 			return fmt.Errorf("read what was overwritten in %s: %w", v.disk.path, err)
@@ -215,7 +217,8 @@ func (v *View) patch(p []byte, off int64) error {
 	return nil
 }
 
-// olderOf clears what was zero, and says where the rest is that was overwritten.
+// overlaysFor clears the parts of p that were zero at the marker, and returns the locations of the
+// other overwritten parts.
 func (v *View) olderOf(p []byte, off int64) (pieces []older, err error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -238,8 +241,8 @@ func (v *View) olderOf(p []byte, off int64) (pieces []older, err error) {
 	return pieces, nil
 }
 
-// Data is the first run of bytes at or after from that may have been other than zero; io.EOF if
-// there is none.
+// Data returns the first range at or after from that may contain nonzero data, or io.EOF if there
+// is none.
 func (v *View) Data(from int64) (start, end int64, err error) {
 	if from >= v.size {
 		return 0, 0, io.EOF
@@ -252,7 +255,7 @@ func (v *View) Data(from int64) (start, end int64, err error) {
 	if v.ended != nil {
 		return 0, 0, v.ended
 	}
-	// Before the image's first data there may be some that is zero by now.
+	// Blocks before the image's first data may have held data at the marker.
 	for block := from / blockSize; block*blockSize < start; block++ {
 		region := v.where[block/regionSpan]
 		if region == nil {
@@ -269,8 +272,8 @@ func (v *View) Data(from int64) (start, end int64, err error) {
 	return start, end, nil
 }
 
-// data is the first run of the image, at or after from, that is no hole; the view's end if there is
-// none.
+// imageData returns the image's first data extent at or after from. If there is none, both offsets
+// are the view's size.
 func (v *View) data(from int64) (start, end int64, err error) {
 	d := v.disk
 	d.reading.RLock()
@@ -282,13 +285,14 @@ func (v *View) data(from int64) (start, end int64, err error) {
 		end, err = unix.Seek(fd, start, unix.SEEK_HOLE)
 		return err
 	})
-	if err != nil { // a file system that does not tell, or it is gone meanwhile
+	if err != nil { // SEEK_HOLE is unsupported, or the data was just discarded
 		return start, v.size, nil
 	}
 	return start, min(end, v.size), nil
 }
 
-// preserve keeps what a write of the range overwrites. It fails at the view's cost; Disk.mu is held.
+// preserve logs the blocks that a write to the range overwrites. A failure invalidates the view
+// rather than failing the write. Disk.mu must be held.
 func (v *View) preserve(off, length int64) {
 	if v == nil {
 		return
@@ -303,10 +307,10 @@ func (v *View) preserve(off, length int64) {
 	}
 }
 
-// lookEvery is after how many bytes it is looked whether there is room for more.
+// spaceCheckBytes is how much a log may grow between free space checks.
 const lookEvery = 16 << 20
 
-// leastFree is the part of a file system that a view leaves for others, the guest's writes first.
+// minFreeDivisor makes a view leave 1/20 of the file system free, above all for the guest's writes.
 const leastFree = 20
 
 func (v *View) leavesRoom() error {
@@ -317,13 +321,13 @@ func (v *View) leavesRoom() error {
 	return err
 }
 
-// wentBack is called before the image changes without a log; d.mu is held.
+// invalidateViews must be called before the image changes without logging. d.mu must be held.
 func (d *Disk) wentBack() {
 	d.view.end(errors.New("the disk went back"))
 	d.since.forget()
 }
 
-// end is for a view that cannot be true any more; Disk.mu is held.
+// invalidate makes all further reads of the view fail. Disk.mu must be held.
 func (v *View) end(why error) {
 	if v == nil {
 		return
@@ -334,7 +338,7 @@ func (v *View) end(why error) {
 	v.ended = fmt.Errorf("%w: %w", ErrView, why)
 }
 
-// Close ends the view. Nobody may read it any more.
+// Close releases the view, which must not be read afterwards.
 func (v *View) Close() error {
 	v.disk.mu.Lock()
 	if v.disk.view == v {

@@ -13,7 +13,8 @@ import (
 	"testing"
 )
 
-// whole reads all of a view, by the data that it tells of and without.
+// readView reads a whole view, and checks that reading only the ranges reported by Data gives the
+// same content.
 func whole(t *testing.T, v *View) []byte {
 	t.Helper()
 	all, some := make([]byte, v.Size()), make([]byte, v.Size())
@@ -39,8 +40,8 @@ func whole(t *testing.T, v *View) []byte {
 	return all
 }
 
-// TestViewAtRandom looks at a disk as it was at a marker, while it is written to all the time, and
-// markers come, are folded and dropped.
+// A view keeps showing the content at its marker during concurrent writes, and while markers are
+// set, folded and dropped.
 func TestViewAtRandom(t *testing.T) {
 	const size = 9<<20 + 512
 	d, err := Open(filepath.Join(t.TempDir(), "disk"), size)

@@ -11,7 +11,7 @@ import (
 
 var viewRandom = seedtest.New()
 
-// scribble writes or discards somewhere, and does the same to a copy.
+// writeOrZeroRandomly writes or zeroes a random range of both the disk and the model.
 func scribbleDisk(t *testing.T, d *Disk, copied []byte) {
 	off := viewRandom.Int64N(int64(len(copied)))
 	length := min(viewRandom.Int64N(200<<10)+1, int64(len(copied))-off)
@@ -29,7 +29,7 @@ func scribbleDisk(t *testing.T, d *Disk, copied []byte) {
 	copy(copied[off:], data)
 }
 
-// TestViewEnds goes back to a marker: who looks at the disk hears of it, and reads nothing wrong.
+// After a rollback, reading a view fails rather than returning wrong data.
 func TestViewEnds(t *testing.T) {
 	d, err := Open(filepath.Join(t.TempDir(), "disk"), 1<<20)
 	if err != nil {

@@ -1,7 +1,8 @@
-// Package durabletest is a disk for tests that knows what a power cut may leave of it.
+// Package durabletest simulates power loss for tests of code that uses package durable.
 //
-// Invariants:
-//   - what was synced is left, and of the rest anything that a journaling file system
-//     allows;
-//   - after the end of the world no change is made.
+// # Invariants
+//
+//   - Synced changes survive. Unsynced changes survive in any combination that a journaling file
+//     system allows.
+//   - No change is made after the simulated crash.
 package durabletest

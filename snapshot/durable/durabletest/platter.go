@@ -16,20 +16,19 @@ import (
 	"vmctl/snapshot/durable"
 )
 
-// ErrDead is what everything gets after the end of the world.
+// ErrCrashed is returned for every change from the simulated crash on.
 var ErrDead = errors.New("the process has died")
 
-// Platter is the disk under a directory. It sees every change before it is made
-// and keeps apart what a sync has made durable: what a power cut leaves of the
-// rest is anything. Names in one directory change in their order, as a journal
-// has it; there is no order between directories, between names and content, nor
-// within content: any 512 bytes of it may be there or not.
+// Disk simulates the storage under a directory. It sees every change before it is made, and tracks
+// which changes a sync has made durable. A power loss may keep any subset of the others. The
+// entries of one directory change in order, as in a journal. There is no order between directories,
+// between entries and content, or within content: any 512-byte sector may or may not survive.
 //
-// It can end the world at the change with number at: that one and every later
-// one is refused (a torn write is half made).
+// A Disk can crash at a given change. It rejects that change and all later ones, except that a torn
+// write is half made.
 type Platter struct {
-	root string // outside of it is tmpfs: changes there only count
-	Slow func() // nil, or a disk that takes its time
+	root string // paths outside it are treated as tmpfs: their changes are only counted
+	Slow func() // if set, called before each change to simulate a slow disk
 
 	mu    sync.Mutex
 	at    int
@@ -47,10 +46,10 @@ type inode struct {
 	pending []durable.Change
 }
 
-// directory is the names in one directory: the durable ones, and changes since.
+// directory holds the durable entries of one directory and the changes since its last sync.
 type directory struct {
 	names   map[string]*inode
-	pending []map[string]*inode // nil: removed
+	pending []map[string]*inode // a nil inode means that the entry was removed
 }
 
 func (d *directory) after(changes int) map[string]*inode {
@@ -67,8 +66,9 @@ func (d *directory) after(changes int) map[string]*inode {
 	return names
 }
 
-// New is the disk under root, of which all that is there is durable. The world ends at
-// the change with number at; 0: when Cut says so.
+// New returns a Disk for root, whose existing content is durable. The disk crashes at change number
+// crashAt, or only on Crash if crashAt is 0. If torn is set, a write at the crash point is half
+// made.
 func New(t testing.TB, root string, at int, torn bool) *Platter {
 	t.Helper()
 	p := &Platter{root: root, at: at, torn: torn, dirs: map[string]*directory{}, open: map[*durable.File]*inode{}}
@@ -90,10 +90,10 @@ func New(t testing.TB, root string, at int, torn bool) *Platter {
 	return p
 }
 
-// Files makes changes on the disk.
+// Files returns a durable.Files that reports its changes to the disk.
 func (p *Platter) Files() durable.Files { return durable.Files{Watch: p.watch} }
 
-// Trace names the changes so far.
+// Trace returns a description of each change so far.
 func (p *Platter) Trace() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -124,14 +124,14 @@ func (p *Platter) watch(c durable.Change) error {
 	return ErrDead
 }
 
-// Cut ends the world between two changes.
+// Crash simulates a crash between two changes.
 func (p *Platter) Cut() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.dead = true
 }
 
-// note takes a change in; p.mu is held.
+// record adds a change to the model. p.mu must be held.
 func (p *Platter) note(c durable.Change) {
 	if !strings.HasPrefix(c.Path, p.root+"/") && c.Path != p.root {
 		return
@@ -155,7 +155,7 @@ func (p *Platter) note(c durable.Change) {
 		d.names, d.pending = d.after(len(d.pending)), nil
 	default:
 		node := p.open[c.File]
-		if node == nil { // seen for the first time: it has the name it was opened by
+		if node == nil { // first use, so look the file up by the name it was opened with
 			node = in.after(len(in.pending))[name]
 			p.open[c.File] = node
 		}
@@ -171,7 +171,7 @@ func (p *Platter) note(c durable.Change) {
 	}
 }
 
-// applyTo is what a change makes of a content.
+// applyTo returns content with a change applied.
 func applyTo(content []byte, c durable.Change) []byte {
 	resize := func(length int64) {
 		if missing := length - int64(len(content)); missing > 0 {
@@ -191,8 +191,8 @@ func applyTo(content []byte, c durable.Change) []byte {
 	return content
 }
 
-// Leave puts what one power cut leaves into a new directory. Seed 0 loses all
-// that was not synced, seed 1 nothing, the others anything.
+// WriteCrashState writes one possible state after a power loss into a new directory. Seed 0 loses
+// all unsynced changes, seed 1 loses none, and other seeds lose a random subset.
 func (p *Platter) Leave(t testing.TB, seed uint64, into string) {
 	t.Helper()
 	p.mu.Lock()
@@ -222,13 +222,13 @@ func (p *Platter) leaveDir(t testing.TB, seed uint64, random *rand.Rand, dir, in
 	}
 }
 
-// leave is what may be left of a content.
+// crashContent returns one possible content of the file after a power loss.
 func (node *inode) leave(seed uint64, random *rand.Rand) []byte {
 	content := bytes.Clone(node.durable)
 	if seed == 0 {
 		return content
 	}
-	chance := random.IntN(101) // some cuts lose much of a file, some little
+	chance := random.IntN(101) // some crashes lose much of a file, others little
 	for _, change := range node.pending {
 		if seed == 1 {
 			content = applyTo(content, change)
