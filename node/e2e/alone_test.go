@@ -12,16 +12,16 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// leaseTime is how long a guest runs without an acknowledged renewal; freezeBound
-// is what the guard, and looking from outside, may take beyond.
+// leaseTime is how long a guest may run without an acknowledged renewal. freezeTolerance allows for
+// the latency of the guard and of the test's polling.
 const (
 	leaseTime   = 2 * time.Second
 	freezeBound = 300 * time.Millisecond
 )
 
-// TestAloneThenThawed cuts both links of the owner while nobody can take over:
-// the guest is frozen at its deadline, and goes on where it was when the owner
-// hears that it still is the owner. The host itself runs on all the time.
+// TestIsolatedOwnerFreezesAndThaws isolates the owner while the peer is stopped and cannot fail
+// over. The guest must freeze when its lease expires, and continue where it was once the owner
+// learns that it is still the owner. No process on the owner restarts.
 func TestAloneThenThawed(t *testing.T) {
 	b := sharedBench(t, resumed)
 	before := b.processes(b.A)
@@ -57,9 +57,9 @@ func TestAloneThenThawed(t *testing.T) {
 	b.resumed(b.B, cut)
 }
 
-// TestAloneThenYields cuts both links of the owner: the guest is frozen at its
-// deadline, before the peer takes it over; once the owner hears of that it ends
-// its copy and follows. The agent runs on all the time.
+// TestIsolatedOwnerYieldsAfterFailover isolates the owner. The guest must freeze when its lease
+// expires, before it fails over to the peer. When the old owner learns of the failover, it kills
+// its QEMU and becomes the secondary, without restarting its agent.
 func TestAloneThenYields(t *testing.T) {
 	b := sharedBench(t, resumed)
 	agent := b.A.Agent().Pid
@@ -89,8 +89,8 @@ func TestAloneThenYields(t *testing.T) {
 	}
 }
 
-// frozenInTime cuts all links of the guest's owner and sees it frozen at its
-// deadline, every thread of it, and told to whoever asks.
+// isolateAndExpectFreeze unplugs the owner, and checks that every QEMU thread is stopped by the
+// lease deadline and that the agent reports the freeze and its reason.
 func (b *bench) frozenInTime(h *lab.Host) {
 	b.t.Helper()
 	pid := b.A.QEMU(b.t.Context(), b.vm.UUID)
@@ -100,12 +100,12 @@ func (b *bench) frozenInTime(h *lab.Host) {
 		if looked.Sub(cut) > leaseTime+freezeBound {
 			b.t.Fatalf("the guest still runs %v after the last renewal that can have been acknowledged", looked.Sub(cut))
 		}
-		looked = time.Now() // before the look: this process may stand still between them
+		looked = time.Now() // before the check, as the test process may stall in between
 	}
 	b.t.Logf("frozen %v after the links were cut", time.Since(cut).Round(time.Millisecond))
 	_, err := h.WaitState(b.t.Context(), 5*time.Second, lab.InState("frozen"))
 	b.must(err)
-	// The guard is punctual; that the lease is over the agent decides with its next tick.
+	// The guard freezes on time, but the agent notices the expired lease only at its next tick.
 	b.must(lab.Eventually(b.t.Context(), leaseTime, func() error {
 		why, err := h.CLI(b.t.Context(), "ha", "why", lab.GuestName)
 		if err == nil && !strings.Contains(why, "acknowledges the lease") {
@@ -115,7 +115,8 @@ func (b *bench) frozenInTime(h *lab.Host) {
 	}))
 }
 
-// refusedAtOnce has a host asked for what a frozen guest cannot do.
+// expectRefusedWhileFrozen checks that each vm subcommand fails promptly for a frozen guest and
+// explains why.
 func (b *bench) refusedAtOnce(h *lab.Host, verbs ...string) {
 	b.t.Helper()
 	for _, verb := range verbs {
@@ -133,7 +134,7 @@ func (b *bench) refusedAtOnce(h *lab.Host, verbs ...string) {
 	}
 }
 
-// processes names all that runs on a host.
+// processList returns the PID and program of every process on a host.
 func (b *bench) processes(h *lab.Host) string {
 	b.t.Helper()
 	list, err := h.Processes(b.t.Context())

@@ -13,8 +13,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestBackupsByThemselves has a guest backed up by a schedule while its place is away: it is
-// taken at its time, copied when the place is back, and the one before goes, as the schedule says.
+// TestScheduledBackupWithUnreachableTarget checks that a scheduled backup is captured on time while
+// its target is unreachable, is uploaded when the target returns, and replaces the previous backup
+// as the retention policy demands. It then runs a passing and a failing restore test.
 func TestBackupsByThemselves(t *testing.T) {
 	b := newBench(t, "--protection", "none", "--append", lab.KernelLine()+" guest.agent=1", "--initrd", files.AgentInitrd)
 	_, err := b.A.WaitState(t.Context(), 20*time.Second, agentAnswers)
@@ -70,7 +71,8 @@ func TestBackupsByThemselves(t *testing.T) {
 	t.Logf("%s", out)
 }
 
-// TestBackupsGoOnAfterAFailover: the node that has the guest backs it up when it is due.
+// TestScheduledBackupAfterFailover checks that the new owner runs a scheduled backup after a
+// failover.
 func TestBackupsGoOnAfterAFailover(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	place := t.TempDir()

@@ -12,9 +12,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestBackupOutlivesBothHosts backs a guest up that works, and is protected. Its owner dies for
-// good, and the other host loses all it has. There, from the place and its key alone, the guest
-// goes on where it was, with the disks of the same instant.
+// TestBackupOutlivesBothHosts backs up a running, protected guest, then loses the owner for good
+// and wipes the peer's state. With only the backup target and its key, the peer must resume the
+// guest from the backup with matching memory and disks.
 func TestBackupOutlivesBothHosts(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	place, key := t.TempDir(), filepath.Join(t.TempDir(), "key")
@@ -63,7 +63,8 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	t.Logf("the guest's disks: %s", found)
 }
 
-// backedUp backs the guest up while it works, and says which counter the backup has at least.
+// runBackup backs up the guest, and returns the backup and a lower bound for the guest's counter in
+// it.
 func (b *bench) backedUp(on *lab.Host, args ...string) (one api.Backup, counter uint64) {
 	b.t.Helper()
 	began := time.Now()

@@ -13,8 +13,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestOnlyTrialsAreRemoved kills an agent while it tests a backup. The next one removes the guest of
-// that test, and no guest of a user's whose name looks like that of one.
+// TestOnlyRestoreTestGuestsAreRemoved kills the agent during a restore test. The next agent must
+// remove the temporary guest, but not a user's guest with a similar name.
 func TestOnlyTrialsAreRemoved(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "usb", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))

@@ -10,8 +10,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestBalanceBesideTheRelease: while one node has the released version nothing moves, and settings and
-// pins are there when it is upgraded.
+// TestBalanceWithOldPeer checks that no guest is rebalanced while the peer runs the first release,
+// and that the peer has the balancing settings and pins after its upgrade.
 func TestBalanceBesideTheRelease(t *testing.T) {
 	root, _ := filepath.Abs("../..")
 	old, err := lab.FirstRelease.Binary(t.Context(), root)

@@ -12,7 +12,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// cli runs a command that must succeed.
+// cli runs a vmctl command line that must succeed, and returns its output.
 func (b *bench) cli(on *lab.Host, line string) string {
 	b.t.Helper()
 	out, err := on.CLI(b.t.Context(), strings.Fields(line)...)
@@ -20,7 +20,8 @@ func (b *bench) cli(on *lab.Host, line string) string {
 	return out
 }
 
-// advises waits until a node's advice is to move a guest, or none, and has these words.
+// waitForAdvice waits until a node advises migrating the given guest ("" for none) and the advice
+// contains all the fragments.
 func (b *bench) advises(on *lab.Host, guest string, words ...string) (advice api.Balance) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
@@ -42,8 +43,9 @@ func (b *bench) advises(on *lab.Host, guest string, words ...string) (advice api
 	return advice
 }
 
-// TestBalance: of the guests of a host that is short of memory, the one that may move is named, and
-// moves only when its user has allowed that. It does not come back, and the others stay.
+// TestBalance checks that a host under memory pressure proposes its only movable guest, and
+// migrates it only after automatic balancing is enabled. The guest must not migrate back, and
+// pinned and anti-affine guests must stay.
 func TestBalance(t *testing.T) {
 	b := lastBench(t, &kind{flags: []string{"--protection", "resume"}, prepare: func(l *lab.Lab) error {
 		const config = "thresholds: {balance-memory: 20, balance-after: 2s}\n"
@@ -71,7 +73,7 @@ func TestBalance(t *testing.T) {
 	}
 
 	allowed := time.Now()
-	b.cli(b.B, "balance --auto on") // the other node moves guests, and has to hear of it
+	b.cli(b.B, "balance --auto on") // the setting must reach a, which does the migration
 	_, err := b.recorder.WaitOn(ctx, b.B.Name, allowed, 2*time.Minute)
 	b.must(err)
 	b.resumed(b.B, allowed)

@@ -17,7 +17,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestInstaller: a CD boots while the disk is empty, or where its user wants it first.
+// TestInstaller checks that a guest boots from CD while its disk is empty or when the CD is first
+// in the boot order, and from disk otherwise.
 func TestInstaller(t *testing.T) {
 	s := shell{strangers: newStrangers(t)}
 	const installer = "the installer starts"
@@ -45,7 +46,8 @@ func TestInstaller(t *testing.T) {
 	}
 }
 
-// TestScreenFromThePeer greets a guest's screen as a viewer does, from the host that it is not on.
+// TestScreenFromThePeer checks that a VNC handshake succeeds through the node that does not run the
+// guest.
 func TestScreenFromThePeer(t *testing.T) {
 	s := shell{strangers: newPairOfStrangers(t)}
 	s.vmctl("vm", "create", "kiosk", "--memory", "32M", "--display", "vnc", "--start")
@@ -73,11 +75,11 @@ func TestScreenFromThePeer(t *testing.T) {
 	s.must(viewer.Wait())
 }
 
-// says does something, and waits until the guest has written a text since.
+// expectSerial calls do and waits until the guest has written want to its serial log since then.
 func (s shell) says(want string, do func()) {
 	s.t.Helper()
 	log := filepath.Join(s.host.StateDir(), "guests", s.uuid, "serial.log")
-	before, _ := os.ReadFile(log) // there is none before its first start
+	before, _ := os.ReadFile(log) // no log exists before the first start
 	do()
 	s.must(lab.Eventually(s.t.Context(), 3*time.Minute, func() error {
 		if said := lab.Since(log, int64(len(before))); !bytes.Contains(said, []byte(want)) {
@@ -92,7 +94,7 @@ func (s shell) answers(command, want string) {
 	line, err := s.host.API().Console(s.t.Context(), lab.GuestName)
 	s.must(err)
 	defer line.Close()
-	go func() { _, _ = io.Copy(io.Discard, line) }() // until it is closed
+	go func() { _, _ = io.Copy(io.Discard, line) }() // drains until the console is closed
 	s.says(want, func() { _, err := io.WriteString(line, command+"\r"); s.must(err) })
 }
 
@@ -107,8 +109,9 @@ const (
 	variable = "setvar Till -guid 11111111-2222-3333-4444-555555555555"
 )
 
-// TestUEFI: the variables of a guest's firmware are those of its memory, wherever and however it
-// goes on, and it boots with them. Its CD goes with it, and its TPM stays the same one.
+// TestUEFI checks that UEFI variables stay consistent with guest memory across failover, snapshot
+// restore and migration, and that the next boot sees them. The inserted CD and the TPM state must
+// follow the guest.
 func TestUEFI(t *testing.T) {
 	s := shell{strangers: newPairOfStrangers(t)}
 	a, b := s.lab.A, s.lab.B
@@ -125,7 +128,7 @@ func TestUEFI(t *testing.T) {
 	s.vmctl("vm", "cdrom", lab.GuestName, filepath.Join(s.dir, "SECOND.iso"))
 	s.sh("rm *.iso")
 	s.until(lab.SyncedSince(time.Now().Add(2 * time.Second)))
-	s.until(lab.Covered) // the standby has read the flash as it is here
+	s.until(lab.Covered) // the standby has now loaded the current flash content
 	s.answers(variable+" -nv -bs =AA01", prompt)
 	s.vmctl("snapshot", "create", lab.GuestName, "one")
 	s.answers(variable+" -nv -bs =BB02", prompt)
@@ -143,7 +146,7 @@ func TestUEFI(t *testing.T) {
 	if events := s.vmctl("events"); !strings.Contains(events, "guest-resumed") {
 		t.Fatalf("it was not resumed:\n%s", events)
 	}
-	// A boot reads the flash, and not what the firmware has of it in its memory.
+	// A cold boot reads the flash rather than the firmware's copy in RAM.
 	s.vmctl("vm", "kill", lab.GuestName)
 	s.must(os.RemoveAll(filepath.Join(b.StateDir(), "guests", s.uuid, "tpm")))
 	s.says(prompt, func() { s.vmctl("vm", "start", lab.GuestName) })
@@ -168,7 +171,8 @@ func TestUEFI(t *testing.T) {
 	}
 }
 
-// tpm is what the guest's TPM keeps: hundreds of random bytes, and a few counters.
+// tpmState returns the persistent state of the guest's TPM: hundreds of random bytes and a few
+// counters.
 func (s shell) tpm() []byte {
 	s.t.Helper()
 	state, err := os.ReadFile(filepath.Join(s.host.StateDir(), "guests", s.uuid, "tpm", "tpm2-00.permall"))

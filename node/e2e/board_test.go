@@ -1,6 +1,7 @@
 package e2e
 
-// shell is a guest that has nothing but the shell of its UEFI, on its serial line.
+// cliLab is a bareLab with helpers that run vmctl on the current host and use a guest's serial
+// console. uuid selects the guest for the serial helpers.
 type shell struct {
 	*strangers
 	uuid string

@@ -19,7 +19,8 @@ import (
 	"vmctl/snapshot/repository/s3test"
 )
 
-// sparse makes a disk of a size that has data here and there, so many bytes altogether.
+// writeSparseImage creates a sparse raw image of size bytes, with used bytes of random data spread
+// evenly over it.
 func sparse(t *testing.T, size, used int64) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "sparse.raw")
@@ -39,7 +40,7 @@ func sparse(t *testing.T, size, used int64) string {
 	return path
 }
 
-// bucket has an S3 server among the guest's clients, and a place for backups there.
+// addS3Target starts an S3 server on the switch and adds it as the backup target "cloud".
 func (b *bench) bucket() {
 	b.t.Helper()
 	dir, clients := b.t.TempDir(), b.SwitchNS()
@@ -62,9 +63,9 @@ func (b *bench) bucket() {
 	b.must(err)
 }
 
-// TestInstantRestoreFromABucket restores a guest with a large disk from a bucket: it boots about as
-// soon as if its disks were here, or goes on with its memory, and has its protection when all of
-// them is here.
+// TestInstantRestoreFromABucket checks an instant restore of a large disk from S3. The guest must
+// boot about as fast as from a local disk, or resume with its memory, and must be protected again
+// once all data has been streamed.
 func TestInstantRestoreFromABucket(t *testing.T) {
 	b := newBench(t, "--protection", "resume", "--disk", "image="+sparse(t, 20<<30, 128<<20)+",format=qcow2")
 	b.bucket()

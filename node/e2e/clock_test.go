@@ -12,7 +12,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// agentAnswers says whether the agent in the guest does.
+// guestAgentResponds is a WaitState condition: the QEMU guest agent responds.
 func agentAnswers(v api.VM) error {
 	if v.GuestAgent == nil || !v.GuestAgent.Answers {
 		return fmt.Errorf("the guest agent does not answer: %+v", v.GuestAgent)
@@ -20,8 +20,8 @@ func agentAnswers(v api.VM) error {
 	return nil
 }
 
-// clockBehind asks the guest itself how late its clock is, at most five times: the
-// quickest answer is wrong by half of what it took at most.
+// clockLag measures how far the guest's clock is behind the host's. It queries the guest up to five
+// times and uses the fastest reply, whose error is at most half its round-trip time.
 func (b *bench) clockBehind() (behind time.Duration, err error) {
 	least := time.Hour
 	for try := 0; try < 5 && least > 50*time.Millisecond; try++ {
@@ -38,7 +38,7 @@ func (b *bench) clockBehind() (behind time.Duration, err error) {
 	return behind, nil
 }
 
-// clockRight waits until the guest's clock is within a second of the host's.
+// waitForClockSync waits until the guest's clock is within a second of the host's.
 func (b *bench) clockRight(bound time.Duration) {
 	b.t.Helper()
 	var behind time.Duration
@@ -51,7 +51,8 @@ func (b *bench) clockRight(bound time.Duration) {
 	b.t.Logf("the guest's clock is %v behind", behind)
 }
 
-// happened waits for an event of the guest.
+// waitForGuestEvent waits until a host has logged an event of this kind for the guest since the
+// test began.
 func (b *bench) happened(h *lab.Host, kind string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
@@ -67,8 +68,8 @@ func (b *bench) happened(h *lab.Host, kind string) {
 	}))
 }
 
-// TestClock: a guest with an agent has the right time after checkpoints, a
-// pause and a takeover; taken over while paused it stays paused.
+// TestClock checks that a guest with a guest agent has the correct time after checkpoints, a pause
+// and a failover, and that a paused guest stays paused after a failover.
 func TestClock(t *testing.T) {
 	b := newBench(t, "--protection", "resume", "--interval", "0.25", "--append", lab.KernelLine()+" guest.agent=1", "--initrd", files.AgentInitrd)
 	_, err := b.A.WaitState(t.Context(), 20*time.Second, agentAnswers)
@@ -89,7 +90,7 @@ func TestClock(t *testing.T) {
 
 	_, err = b.A.CLI(t.Context(), "vm", "pause", lab.GuestName)
 	b.must(err)
-	late := time.Now().Add(2 * time.Second) // the checkpoint must say how long the guest has been paused
+	late := time.Now().Add(2 * time.Second) // the checkpoint must record how long the guest has been paused
 	_, err = b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.State != "paused" || v.Checkpoint == nil || !v.Checkpoint.Time.After(late) {
 			return fmt.Errorf("it is %s, checkpoint %+v", v.State, v.Checkpoint)
@@ -106,7 +107,7 @@ func TestClock(t *testing.T) {
 	}
 	_, err = b.B.WaitState(t.Context(), 30*time.Second, onB)
 	b.must(err)
-	time.Sleep(3 * time.Second) // the clock's keeper must not wake it
+	time.Sleep(3 * time.Second) // clock synchronization must not unpause the guest
 	v, err := b.B.Show(t.Context())
 	b.must(errors.Join(err, onB(v)))
 	going := time.Now()
@@ -119,7 +120,7 @@ func TestClock(t *testing.T) {
 	b.must(err)
 	t.Logf("guest agent: %+v, clock %v s behind", v.GuestAgent, *v.GuestAgent.ClockBehindSeconds)
 
-	// Back to a, running: the clock is right soon after the cut.
+	// Fail back to a while the guest runs. The clock must be correct soon afterwards.
 	b.must(b.A.PowerOn(t.Context()))
 	b.synced(b.B)
 	cut := time.Now()
@@ -128,8 +129,8 @@ func TestClock(t *testing.T) {
 	b.clockRight(5 * time.Second)
 }
 
-// TestClockWithoutAgent: nobody sets the clock, and people hear of it; the guest
-// is resumed and protected like any other.
+// TestClockWithoutAgent checks that a guest without a guest agent is resumed like any other, and
+// that an event reports its lagging clock.
 func TestClockWithoutAgent(t *testing.T) {
 	b := sharedBench(t, resumed)
 	cut := b.powerCut(b.A)

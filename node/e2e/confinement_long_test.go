@@ -18,7 +18,8 @@ import (
 
 var quietMachine = flag.Bool("limits.quiet", false, "nothing else runs: a hog has to get nine tenths of its limits")
 
-// TestHog: a guest takes no more than its limits, which are set while it runs, and its neighbour has none.
+// TestResourceLimits checks that disk, network and CPU limits set on a running guest are enforced
+// and do not affect another guest.
 func TestHog(t *testing.T) {
 	s := shell{strangers: strangersWithoutPower(t)}
 	s.host.Groups = true
@@ -64,8 +65,8 @@ func TestHog(t *testing.T) {
 	s.vmctl("vm", "kill", "hog")
 }
 
-// TestMemoryHog: a guest that fills its memory, and the host's cache with its disk, takes its limit and lives.
-// Its neighbour has none, and takes more.
+// TestMemoryLimit checks that a guest that fills its RAM and the host's page cache stays within its
+// memory limit and is not killed. The same workload without a limit must use more.
 func TestMemoryHog(t *testing.T) {
 	const limit, written = 700, 880 // MiB
 	s := shell{strangers: strangersWithoutPower(t)}
@@ -88,8 +89,9 @@ func TestMemoryHog(t *testing.T) {
 	s.vmctl("vm", "kill", "hog")
 }
 
-// TestDisksThatNameFiles: a user's disk has its base, also when it comes later; a header that a QEMU could have
-// written leads root to no other guest's disk.
+// TestBackingFileAccess checks that a user-supplied disk can use its backing file, even when
+// hot-plugged. A qcow2 header that a compromised QEMU could have written must not lead the agent,
+// which runs as root, to another guest's disk.
 func TestDisksThatNameFiles(t *testing.T) {
 	s := shell{strangers: strangersWithoutPower(t)}
 	s.must(s.host.PowerOn(t.Context()))
@@ -105,7 +107,8 @@ func TestDisksThatNameFiles(t *testing.T) {
 	s.refuses(refusal, "vm", "disk", "resize", "two", "disk0", "2M")
 }
 
-// TestDiskMovesWithItsLimits, on any bus, and again.
+// TestDiskRelocationPreservesLimits checks that I/O limits still apply after virtio and SATA disks
+// have been relocated twice.
 func TestDiskMovesWithItsLimits(t *testing.T) {
 	s := shell{strangers: strangersWithoutPower(t)}
 	s.must(s.host.PowerOn(t.Context()))
@@ -123,7 +126,8 @@ func TestDiskMovesWithItsLimits(t *testing.T) {
 	}
 }
 
-// TestQEMUTakenOver: a program in QEMU's place has its guest's disk, and nothing else of the host's.
+// TestCompromisedQEMU runs a probe in place of QEMU, and checks that the sandbox lets it reach only
+// its own disk and backing file.
 func TestQEMUTakenOver(t *testing.T) {
 	s := shell{strangers: strangersWithoutPower(t)}
 	h := s.host

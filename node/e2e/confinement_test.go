@@ -7,7 +7,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestCardsSpeakInTheirOwnName: between guests of two hosts passes what their cards' rules allow.
+// TestNICFilters checks IP and MAC anti-spoofing filters, VLANs and overlay networks between guests
+// on two hosts, also after a migration.
 func TestCardsSpeakInTheirOwnName(t *testing.T) {
 	s := shell{strangers: newPairOfStrangers(t)}
 	cards := []string{"--nic", "bridge=br0,ip=10.77.0.60/30", "--nic", "bridge=br0,vlan=20", "--nic", "network=back"}

@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// TestConnectionsAfterAPowerCut has clients talk with the guest all the time as its
-// host's power is cut. They have seen more than the guest remembers, unless it was saved
-// at the last moment: none may wait for it in vain. Connections on which nobody spoke
-// go on.
+// TestConnectionsAfterAPowerCut cuts the owner's power while clients send requests continuously.
+// Unless the last checkpoint was taken at the very end, the clients have seen output that the
+// resumed guest has forgotten. Their connections must then be reset rather than hang. Idle
+// connections must survive.
 func TestConnectionsAfterAPowerCut(t *testing.T) {
 	b := sharedBench(t, resumed)
 	var idle, busy []*client
@@ -21,7 +21,7 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 		idle, busy = append(idle, b.client()), append(busy, b.client())
 	}
 	time.Sleep(2 * time.Second)
-	b.synced(b.A) // the checkpoint knows the connections
+	b.synced(b.A) // the checkpoint now includes the connections
 	var clients sync.WaitGroup
 	answered, ended := make([]time.Time, len(busy)), make([]time.Time, len(busy))
 	for i, c := range busy {
@@ -66,8 +66,8 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 	}
 }
 
-// TestConnectionsAfterAHandover has a client talk with the guest all the time as it is
-// handed over: nothing is lost, so the connection goes on.
+// TestConnectionsAfterSwitchover checks that a busy TCP connection survives a switchover, which
+// loses no guest state.
 func TestConnectionsAfterAHandover(t *testing.T) {
 	b := sharedBench(t, resumed)
 	busy := b.client()

@@ -12,7 +12,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// client asks the guest over one connection that stays open.
+// client sends HTTP requests to the guest over one persistent connection.
 type client struct {
 	conn net.Conn
 	from *bufio.Reader

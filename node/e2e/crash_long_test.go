@@ -13,8 +13,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestCrashResumes kills the QEMU of a protected guest: it goes on from its last checkpoint on
-// the peer, without a boot. There it crashes again, and boots: that checkpoint may be to blame.
+// TestCrashResumes kills the QEMU of a protected guest, which must resume on the peer from its last
+// checkpoint. After a second crash the guest must reboot instead, because the checkpoint may be the
+// cause.
 func TestCrashResumes(t *testing.T) {
 	b := newBench(t, "--protection", "resume", "--on-crash", "resume")
 	killed := time.Now()
@@ -24,8 +25,8 @@ func TestCrashResumes(t *testing.T) {
 	stints := b.recorder.Stints()
 	silent := stints[len(stints)-1].First.Sub(stints[len(stints)-2].Last)
 	t.Logf("silent for %v", silent.Round(time.Millisecond))
-	// How long the guest is silent depends on the load of the host. What vmctl promises is that
-	// the owner gives the guest up, so that the peer does not wait for the lease to expire.
+	// The downtime depends on the load of the machine. vmctl only promises that the owner gives up
+	// the guest, so that the peer does not wait for the lease to expire.
 	switchover := false
 	b.must(b.B.API().Events(t.Context(), api.EventFilter{Since: killed}, func(e api.Event) error {
 		switchover = switchover || e.Kind == "recovery-starts" && strings.Contains(e.Message, "it was handed over")
@@ -39,7 +40,8 @@ func TestCrashResumes(t *testing.T) {
 	b.bootsAgain(b.B)
 }
 
-// bootsAgain has the guest's kernel panic: it boots, although it is to go on from an earlier state.
+// panicAndExpectReboot panics the guest's kernel, and checks that the guest reboots although its
+// crash policy is to resume an earlier state.
 func (b *bench) bootsAgain(on *lab.Host) {
 	b.t.Helper()
 	last, _, _ := b.recorder.Last()
@@ -53,15 +55,16 @@ func (b *bench) bootsAgain(on *lab.Host) {
 	b.why(on, "guest-panicked", "it did so", "has crashed again")
 }
 
-// TestCrashGoesBack has the kernel of a guest without protection hang: it goes on from its last
-// snapshot of before that, and what it was at its end is kept.
+// TestCrashRestoresSnapshot hangs the kernel of an unprotected guest. The guest must resume from
+// the last snapshot taken before the hang, and its final state must be saved as a snapshot. After a
+// second crash the guest must reboot.
 func TestCrashGoesBack(t *testing.T) {
 	hangs := lab.KernelLine() + " guest.agent=1 panic=0 module_blacklist=pvpanic_pci"
 	b := newBench(t, "--protection", "none", "--on-crash", "snapshot", "--silence", "10", "--append", hangs, "--initrd", files.AgentInitrd)
 	_, err := b.A.WaitState(t.Context(), 20*time.Second, agentAnswers)
 	b.must(err)
 	taken, counter := b.snapshotOf(b.A, "good")
-	b.worksOn(60) // signs of life are looked for every two seconds, and count from the look before
+	b.worksOn(60) // liveness is polled every 2 s and dated to the previous poll
 	b.recorder.MayRewind()
 	hung := time.Now()
 	b.must(b.Panic(t.Context()))

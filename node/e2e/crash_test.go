@@ -8,7 +8,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// why sees that the guest's history has these words.
+// expectWhyContains checks that the output of `vmctl ha why` contains all the fragments.
 func (b *bench) why(on *lab.Host, words ...string) {
 	b.t.Helper()
 	out, err := on.CLI(b.t.Context(), "ha", "why", lab.GuestName)

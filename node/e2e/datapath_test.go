@@ -12,8 +12,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestMultiqueue takes a guest with two queues on each device through hot-plug, a snapshot, a
-// migration and a failover. QEMU moves the packets where the kernel lacks vhost-net.
+// TestMultiqueue takes a guest with two queues per device through hot-plug, a snapshot, a migration
+// and a failover. If the kernel lacks vhost-net, QEMU forwards the packets.
 func TestMultiqueue(t *testing.T) {
 	s, name := shell{strangers: newPairOfStrangers(t)}, lab.GuestName
 	a, b := s.lab.A, s.lab.B
@@ -49,7 +49,8 @@ func TestMultiqueue(t *testing.T) {
 	}
 }
 
-// TestRestoreOnLesserCPU: a snapshot's memory is not loaded into a CPU that has lost features.
+// TestRestoreOnLesserCPU checks that a snapshot's memory is not loaded into a CPU that lacks
+// features the guest has seen. The guest boots from the snapshot's disks instead.
 func TestRestoreOnLesserCPU(t *testing.T) {
 	s := shell{strangers: strangersWithoutPower(t)}
 	s.must(s.host.Install("qemu-system-x86_64", "exec "+s.host.OwnQEMU()+" \"$@\"\n"))

@@ -18,7 +18,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// trackedBy is a lab of jailed guests with two vCPUs and a screen, in huge pages.
+// trackingTestbed returns a testbed that uses the given dirty-tracking method. Its guest is
+// sandboxed and has two vCPUs, a display and huge pages.
 func trackedBy(t *testing.T, method string) *bench {
 	return lastBench(t, &kind{flags: []string{"--protection", "resume", "--cpus", "2", "--display", "vnc", "--append", lab.KernelLine() + " guest.screen=1"}, prepare: func(l *lab.Lab) error {
 		setting := "dirty-tracking: " + method + "\n"
@@ -30,14 +31,15 @@ func TestBestTracker(t *testing.T)    { everyChange(t, "auto", "uffd") }
 func TestSyncTracker(t *testing.T)    { everyChange(t, "uffd-sync", "uffd-sync") }
 func TestHashingTracker(t *testing.T) { everyChange(t, "hashing", "hashing") }
 
-// everyChange takes a guest through everything that gives it another agent or QEMU.
+// testTrackerLifecycle checks dirty-page tracking after every operation that replaces the guest's
+// agent or QEMU.
 func everyChange(t *testing.T, setting, method string) {
 	b := trackedBy(t, setting)
 	b.tracked(b.A, method)
 	b.restartAgent(b.A)
 	b.tracked(b.A, method)
 
-	// The guard freezes the guest while nobody handles its write faults.
+	// The guard freezes the guest while no agent handles its write faults.
 	pid := b.A.QEMU(t.Context(), b.vm.UUID)
 	b.must(errors.Join(b.B.Signal(syscall.SIGSTOP), b.A.Signal(syscall.SIGSTOP)))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
@@ -71,8 +73,8 @@ var exactRounds = flag.Int("dirty.rounds", 100, "how many checkpoints TestCheckp
 func TestCheckpointsAreExact(t *testing.T)     { exactCheckpoints(t, "auto") }
 func TestSyncCheckpointsAreExact(t *testing.T) { exactCheckpoints(t, "uffd-sync") }
 
-// exactCheckpoints compares the replica with all of the guest's memory, byte by byte, while
-// the guest computes, writes to its disk and its screen, and answers requests.
+// testExactCheckpoints compares the replica with all of the guest's memory, byte by byte, while the
+// guest computes, writes to its disk and screen, and serves requests.
 func exactCheckpoints(t *testing.T, setting string) {
 	b := trackedBy(t, setting)
 	b.cli(b.A, "vm set "+lab.GuestName+" --interval 0.1s")
@@ -137,8 +139,9 @@ func (b *bench) hasMapping(content []byte) bool {
 	return false
 }
 
-// TestGuestOutrunsLink: a guest that rewrites more than the buffer holds, faster than the link
-// carries it, keeps running and gets checkpoints, and status says why they are late.
+// TestGuestOutrunsLink checks a guest that dirties more memory than the buffer holds, faster than
+// the link can carry it. The guest must keep running and getting checkpoints, and status must
+// explain why they are late.
 func TestGuestOutrunsLink(t *testing.T) {
 	line := lab.KernelLine() + " GOGC=25 guest.memory=96M guest.dirty=24M"
 	b := lastBench(t, &kind{prepare: plain, flags: []string{"--protection", "resume", "--memory", "256M", "--append", line}})
@@ -156,7 +159,7 @@ func TestGuestOutrunsLink(t *testing.T) {
 	if said, _ := b.A.CLI(t.Context(), "status"); !strings.Contains(said, "the link") {
 		t.Errorf("status does not name the link:\n%s", said)
 	}
-	// The checkpoint that is under way may be from before the link was slow.
+	// The checkpoint in progress may have started before the link was throttled.
 	for range 2 {
 		v, err = b.A.WaitState(t.Context(), 5*time.Minute, lab.SyncedSince(time.Now()))
 		b.must(err)
@@ -167,13 +170,14 @@ func TestGuestOutrunsLink(t *testing.T) {
 	b.resumed(b.B, b.powerCut(b.A))
 }
 
-// TestMissedPage writes to the guest's RAM file, which no tracker sees.
+// TestMissedPage writes directly to the guest's RAM file, which no tracker sees. The agent must
+// raise an alarm and fall back to hashing until the guest migrates.
 func TestMissedPage(t *testing.T) {
 	b := trackedBy(t, "auto")
 	b.tracked(b.A, "uffd")
 	ram, err := os.OpenFile(filepath.Join(b.A.RAMDir(), b.vm.UUID+".ram"), os.O_WRONLY, 0)
 	b.must(err)
-	_, err = ram.WriteAt([]byte("unseen"), 0xa8000) // the VGA's window hides this RAM from the guest
+	_, err = ram.WriteAt([]byte("unseen"), 0xa8000) // the VGA window hides this RAM from the guest
 	b.must(errors.Join(err, ram.Close()))
 	b.alarm(b.A, "dirty-tracking-failed", true)
 	b.tracked(b.A, "hashing")

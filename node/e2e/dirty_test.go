@@ -11,8 +11,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// tracked checks that the guest's dirty pages are tracked, and that neither the audit of all its
-// memory nor a comparison with the replica finds a wrong page.
+// expectTracking checks that dirty pages are tracked by the given method, and that neither the
+// audit of all guest memory nor a comparison with the replica finds a wrong page.
 func (b *bench) tracked(on *lab.Host, method string) {
 	b.t.Helper()
 	b.synced(on)
@@ -27,7 +27,8 @@ func (b *bench) tracked(on *lab.Host, method string) {
 	}
 }
 
-// restartAgent has the next agent adopt the guest and take a checkpoint.
+// restartAgent kills and restarts a host's agent, and waits until the new agent has adopted the
+// guest and taken a checkpoint.
 func (b *bench) restartAgent(h *lab.Host) {
 	b.t.Helper()
 	killed := b.killAgent(h)
@@ -36,7 +37,8 @@ func (b *bench) restartAgent(h *lab.Host) {
 	b.must(err)
 }
 
-// TestDirtyTracking: tracking outlives the agent, whose successor sends only what has changed.
+// TestDirtyTracking checks that tracking survives an agent restart, so that the new agent sends
+// only changed pages.
 func TestDirtyTracking(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.tracked(b.A, "uffd")

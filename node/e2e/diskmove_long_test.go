@@ -17,8 +17,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestDiskMoveFails: whatever is refused, is broken off or ends in the middle of a move,
-// the guest runs on with its disk whole in one place, and nothing else is left.
+// TestDiskRelocationFailures refuses, cancels and interrupts disk relocations at various stages.
+// The guest must keep running with an intact disk in exactly one location, and no other files may
+// remain.
 func TestDiskMoveFails(t *testing.T) {
 	b := lastBench(t, &kind{prepare: func(l *lab.Lab) error { return lab.SmallDir(l.A, 8<<10) }, flags: []string{"--protection", "resume"}})
 	pid, dir, small := b.A.QEMU(t.Context(), b.vm.UUID), b.elsewhere(b.A), filepath.Join(b.A.Dir(), "small")
@@ -79,7 +80,7 @@ func TestDiskMoveFails(t *testing.T) {
 	if now := b.A.QEMU(t.Context(), b.vm.UUID); now != pid {
 		t.Errorf("QEMU is process %d, it was %d", now, pid)
 	}
-	// A power cut in the middle, and a guest that is off.
+	// Cut the power during a relocation, then relocate the disk of a stopped guest.
 	_, err = b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", "none")
 	b.must(err)
 	go func() { _, _ = b.A.CLI(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir) }()
@@ -102,7 +103,8 @@ func TestDiskMoveFails(t *testing.T) {
 	t.Logf("the guest's disks after a power cut and a move while it was off: %s", found)
 }
 
-// reached says whether a move is that far, by the files that there are of the disk.
+// relocationReached reports whether a relocation has reached a stage, judging by the disk's files
+// before and now.
 func reached(when, was, now string) bool {
 	switch when {
 	case "the file is there":
@@ -122,8 +124,8 @@ func reached(when, was, now string) bool {
 	return true
 }
 
-// TestMovedDiskIsFound: by a guest whose QEMU was killed in the middle of a move, by a
-// resize, and by a host that has lost its database.
+// TestRelocatedDiskIsFound checks that a relocated disk is found after QEMU is killed during the
+// relocation, by a resize, and by a host that has lost its database.
 func TestMovedDiskIsFound(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	dir := b.elsewhere(b.A)

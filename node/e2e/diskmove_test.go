@@ -15,7 +15,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// elsewhere is a directory of a host that is not the agent's.
+// externalDir creates a directory on a host outside the agent's state directory.
 func (b *bench) elsewhere(h *lab.Host) string {
 	b.t.Helper()
 	dir := filepath.Join(h.Dir(), "fast")
@@ -23,7 +23,7 @@ func (b *bench) elsewhere(h *lab.Host) string {
 	return dir
 }
 
-// moveDisk moves a disk of the guest, and returns its outcome.
+// relocateDisk relocates one of the guest's disks and returns the result.
 func (b *bench) moveDisk(on *lab.Host, args ...string) (m api.DiskMove) {
 	b.t.Helper()
 	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "vm", "disk", "move", lab.GuestName}, args...)...)
@@ -36,7 +36,8 @@ func (b *bench) moveDisk(on *lab.Host, args ...string) (m api.DiskMove) {
 	return m
 }
 
-// images are all files of the guest's disks on a host, but for undo logs.
+// diskFiles lists the files in dirs and in the guest's default disk directory on a host. Undo logs
+// are not included.
 func (b *bench) images(h *lab.Host, dirs ...string) (list []string) {
 	b.t.Helper()
 	for _, dir := range append(dirs, filepath.Join(h.StateDir(), "guests", b.vm.UUID, "disks")) {
@@ -54,8 +55,8 @@ func (b *bench) images(h *lab.Host, dirs ...string) (list []string) {
 	return list
 }
 
-// inPlace waits until the guest's disks on its owner are where `vm show` says, and no
-// other file of them is there.
+// waitForDiskFiles waits until the disk files on the owner are exactly those that `vm show` lists,
+// and returns the disks.
 func (b *bench) inPlace(on *lab.Host, dirs ...string) (disks []api.DiskFile) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
@@ -77,7 +78,7 @@ func (b *bench) inPlace(on *lab.Host, dirs ...string) (disks []api.DiskFile) {
 	return disks
 }
 
-// verified says that the replica is equal.
+// verifyReplica checks that `vm verify` finds the replica equal, and waits for a new checkpoint.
 func (b *bench) verified(on *lab.Host) {
 	b.t.Helper()
 	b.synced(on)
@@ -90,9 +91,9 @@ func (b *bench) verified(on *lab.Host) {
 	b.must(err)
 }
 
-// TestDiskMoves moves the disks of a protected guest while it works, and changes their
-// formats. Its host dies, and the guest goes on on the peer. When it is back, the replica's
-// disk is where its user has put it, and so is the guest's when the other host dies.
+// TestDiskRelocation relocates and converts the disks of a running, protected guest, then fails
+// over. When the old owner returns, its replica must use the relocated files, and so must the guest
+// after it fails back.
 func TestDiskMoves(t *testing.T) {
 	b := newBench(t, "--protection", "resume", "--disk", "32M,format=qcow2")
 	pid, dir := b.A.QEMU(t.Context(), b.vm.UUID), b.elsewhere(b.A)
@@ -101,7 +102,7 @@ func TestDiskMoves(t *testing.T) {
 	b.ear.Forget()
 	m := b.moveDisk(b.A, "disk0", dir)
 	t.Logf("moved within %v: %+v", time.Since(began).Round(time.Millisecond), m)
-	b.moveDisk(b.B, "disk1", dir, "--format", "raw") // the standby passes the request on
+	b.moveDisk(b.B, "disk1", dir, "--format", "raw") // the peer forwards the request
 	if disks := b.inPlace(b.A, dir); filepath.Dir(disks[0].Path) != dir || filepath.Dir(disks[1].Path) != dir || disks[1].Format != "raw" {
 		t.Errorf("the disks are %+v", disks)
 	}
@@ -113,7 +114,7 @@ func TestDiskMoves(t *testing.T) {
 		t.Errorf("the guest was not protected all the time: %s", told)
 	}
 	b.verified(b.A)
-	b.killAgent(b.A) // the next one finds the disks in other parts of QEMU than it would start
+	b.killAgent(b.A) // the next agent finds block nodes other than those it would create
 	b.must(b.A.StartAgent(t.Context()))
 	b.verified(b.A)
 	if now := b.A.QEMU(t.Context(), b.vm.UUID); now != pid {
@@ -138,7 +139,7 @@ func TestDiskMoves(t *testing.T) {
 	b.must(b.B.PowerCut(t.Context()))
 	b.resumed(b.A, cut)
 	b.must(b.B.PowerOn(t.Context()))
-	b.moveDisk(b.A, "disk0", "default") // one that was a replica's
+	b.moveDisk(b.A, "disk0", "default") // this disk was part of a replica before
 	b.verified(b.A)
 	_, err = b.A.CLI(t.Context(), "vm", "rm", "--force", lab.GuestName)
 	b.must(err)

@@ -1,10 +1,10 @@
-// Package e2e proves the product from outside: agents as processes, hosts as
-// network namespaces, real guests, real kills. The harness is package lab.
+// Package e2e tests vmctl from the outside, with agents as processes, hosts as network namespaces,
+// real guests and real kills. Package lab provides the harness.
 //
-// It must not reach into the product's packages for what a user could not see.
-// Every test watches from outside that never two QEMUs execute the guest.
+// Tests must not use the product's packages to observe anything that a user could not see. Every
+// testbed also checks from outside that two QEMUs never execute the guest at once.
 //
-// A test has a lab and a guest of its own while it runs. Most get both from the
-// test before (sharedBench), which mends them at its end; those to which their
-// history would matter make new ones (newBench).
+// A running test has exclusive use of a lab and its guest. Many tests inherit both from an earlier
+// test and restore them when they finish (sharedTestbed). Tests that depend on a fresh guest or lab
+// create their own (newTestbed).
 package e2e

@@ -21,14 +21,14 @@ import (
 
 var cuts = flag.Int("cuts", 8, "how often TestMoveStoppedCutAsGiven has something fail, a multiple of 4")
 
-// still is a guest that is off, and what is on its disk.
+// stoppedGuest is a stopped guest and the path of a reference image of its disk.
 type still struct {
 	api.VM
 	image string
 }
 
-// still makes a guest that is off on a host, with so many bytes of random data on a disk
-// that is larger.
+// createStopped creates a stopped guest whose 1 GiB disk starts with the given number of random
+// bytes.
 func (b *bench) still(on *lab.Host, name string, bytes int) still {
 	b.t.Helper()
 	data := make([]byte, bytes)
@@ -43,8 +43,8 @@ func (b *bench) still(on *lab.Host, name string, bytes int) still {
 	return still{v, image}
 }
 
-// whole waits until one host owns the guest, has its disk byte for byte, and the other has
-// nothing of it. It gives the owner.
+// waitForSoleOwner waits until one host owns the guest and the other has none of its files. It
+// compares the owner's disk with the reference image and returns the owner.
 func (b *bench) whole(s still) (owner *lab.Host) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 40*time.Second, func() error {
@@ -52,7 +52,7 @@ func (b *bench) whole(s still) (owner *lab.Host) {
 		owner, err = b.ownerOf(s)
 		return err
 	}))
-	disks, err := filepath.Glob(filepath.Join(owner.StateDir(), "guests", s.UUID, "disks", "*[w2]")) // raw, or qcow2
+	disks, err := filepath.Glob(filepath.Join(owner.StateDir(), "guests", s.UUID, "disks", "*[w2]")) // raw or qcow2
 	b.must(err)
 	if len(disks) != 1 {
 		b.t.Fatalf("%s has %v", owner.Name, disks)
@@ -64,7 +64,8 @@ func (b *bench) whole(s still) (owner *lab.Host) {
 	return owner
 }
 
-// ownerOf is who owns a guest that is off, if both hosts agree and nothing is left of a move.
+// soleOwner returns the owner of a stopped guest. It fails unless exactly one host claims the guest
+// and no processes or files of a migration remain.
 func (b *bench) ownerOf(s still) (owner *lab.Host, err error) {
 	for _, h := range []*lab.Host{b.A, b.B} {
 		v, err := h.API().VM(b.t.Context(), s.Name)
@@ -102,7 +103,8 @@ func (b *bench) ownerOf(s still) (owner *lab.Host, err error) {
 	return owner, nil
 }
 
-// reaches moves a guest, and returns when that is so far. moved gives its outcome.
+// migrateUntil starts a migration and returns once it has reached the given phase and progress. The
+// channel delivers the migration's result.
 func (b *bench) reaches(from *lab.Host, name, phase string, progress float64) (moved <-chan error) {
 	b.t.Helper()
 	ended, there := make(chan error, 1), make(chan struct{})
@@ -120,7 +122,7 @@ func (b *bench) reaches(from *lab.Host, name, phase string, progress float64) (m
 	case <-there:
 	case err := <-ended:
 		select {
-		case <-there: // both at once
+		case <-there: // the phase was reached as the migration ended
 			ended <- err
 		default:
 			b.t.Fatalf("the move ends before %s: %v", phase, err)
@@ -129,14 +131,15 @@ func (b *bench) reaches(from *lab.Host, name, phase string, progress float64) (m
 	return ended
 }
 
-// TestMoveStoppedThatFails: whatever fails while a guest that is off is moved, one host owns
-// it and has its disk, and the other has nothing. An agent that comes back goes on with it.
+// TestOfflineMigrationFailures kills each agent and each host during an offline migration.
+// Afterwards one host must own the guest and its disk, and the other must have nothing. The
+// migration must survive a restart of the destination's agent.
 func TestMoveStoppedThatFails(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	s, from, to := b.still(b.A, "db", 64<<20), b.A, b.B
 	for _, c := range []struct {
 		fails string
-		other bool // the host that it is moved to
+		other bool // the fault hits the destination
 		power bool
 		moved bool
 	}{
@@ -178,11 +181,11 @@ func TestMoveStoppedThatFails(t *testing.T) {
 	}
 }
 
-// givenWithin is longer than a guest that is off takes to be given away.
+// ownershipTransferTime is an upper bound for transferring the ownership of a stopped guest.
 const givenWithin = 60 * time.Millisecond
 
-// TestMoveStoppedCutAsGiven: the same, with agents and hosts that fail at any moment while
-// the guest is given away.
+// TestMoveStoppedCutAsGiven is like TestOfflineMigrationFailures, with the faults spread over the
+// transfer of ownership.
 func TestMoveStoppedCutAsGiven(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	s, rounds := b.still(b.A, "db", 4<<20), *cuts
@@ -208,13 +211,13 @@ func TestMoveStoppedCutAsGiven(t *testing.T) {
 	}
 }
 
-// TestMaintenanceTakesAllGuests: a host in maintenance has no guests, protected or not,
-// running or not. Those that run go on where they were, and their home stays.
+// TestMaintenanceDrainsAllGuests checks that maintenance mode also drains unprotected and stopped
+// guests. Running guests must keep their memory, and their home node must not change.
 func TestMaintenanceTakesAllGuests(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	s := b.still(b.A, "db", 1<<20)
 	from, to := b.A, b.B
-	for range 2 { // and back
+	for range 2 { // there and back
 		began := time.Now()
 		out, err := from.CLI(t.Context(), "node", "maintenance", "on")
 		b.must(err)
@@ -247,8 +250,9 @@ func TestMaintenanceTakesAllGuests(t *testing.T) {
 	}
 }
 
-// TestShutdownCopies: a host that is shut down has its unprotected guests go on on the other
-// one, unless there is no time to copy them; then they are shut down and start with it again.
+// TestShutdownMigratesUnprotectedGuests checks that a node shutdown live-migrates unprotected
+// guests to the peer. If there is not enough time, the guests are shut down and start again with
+// the node.
 func TestShutdownCopies(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	began := time.Now()
@@ -275,7 +279,7 @@ func TestShutdownCopies(t *testing.T) {
 	b.must(b.B.KillAgent())
 	b.must(b.B.ConfigureMore("shutdown-timeout: 16s"))
 	b.must(b.B.StartAgent(t.Context()))
-	b.must(b.B.Slow(t.Context(), 5_000_000)) // its memory would take a minute
+	b.must(b.B.Slow(t.Context(), 5_000_000)) // copying its memory would take a minute
 	began = time.Now()
 	out, err = b.B.CLI(t.Context(), "node", "shutdown")
 	b.must(err)
@@ -290,7 +294,8 @@ func TestShutdownCopies(t *testing.T) {
 	b.must(err)
 }
 
-// TestMovesCross: two hosts move running guests to each other at once.
+// TestCrossingMigrations checks that two hosts can live-migrate guests to each other at the same
+// time.
 func TestMovesCross(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	other, err := b.B.CreateQuiet(t.Context(), "other", files)
@@ -312,8 +317,8 @@ func TestMovesCross(t *testing.T) {
 	}
 }
 
-// TestMaintenanceWithoutRoom: guests for which the other host has no room stay as they are, and
-// the command says why.
+// TestMaintenanceWithoutFreeSpace checks that guests stay untouched if the peer has no disk space
+// for them, and that the command explains why.
 func TestMaintenanceWithoutRoom(t *testing.T) {
 	b := lastBench(t, &kind{prepare: changeable, flags: []string{"--protection", "none"}})
 	s := b.still(b.A, "db", 1<<20)
@@ -326,7 +331,7 @@ func TestMaintenanceWithoutRoom(t *testing.T) {
 	if owner := b.whole(s); owner != b.A || len(b.recorder.Stints()) != 1 {
 		t.Errorf("%s has what is off; %+v", owner.Name, b.recorder.Stints())
 	}
-	_, err = b.A.CLI(t.Context(), "node", "maintenance", "on") // again
+	_, err = b.A.CLI(t.Context(), "node", "maintenance", "on") // retry
 	b.must(err)
 	if owner := b.whole(s); owner != b.B {
 		t.Errorf("%s has what is off", owner.Name)

@@ -10,13 +10,13 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestDryRunTriesTheState: whoever asks whether a guest can be moved hears that the other
-// host's QEMU would not load its state, also of a guest without protection.
+// TestDryRunChecksCompatibility checks that a migration dry run reports a peer QEMU that cannot
+// load the guest's state, even for an unprotected guest.
 func TestDryRunTriesTheState(t *testing.T) {
 	b := lastBench(t, &kind{prepare: changeable, flags: []string{"--protection", "none"}})
 	b.must(b.B.SetAnother(true))
 	for _, other := range []bool{true, false} {
-		if !other { // another program is tried anew
+		if !other { // a changed QEMU binary is checked again
 			b.must(b.B.Install("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.OwnQEMU())))
 		}
 		for _, mode := range []string{"precopy", "postcopy"} {

@@ -14,12 +14,12 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestExport writes a guest that works to a file, twice cut off, and has it go on at another
-// site, which has never heard of it: same memory, disks of the same instant.
+// TestExport exports a running guest to a file, with two interruptions, and imports the file on a
+// host that has never seen the guest. The guest must resume with matching memory and disks.
 func TestExport(t *testing.T) {
 	b := newBench(t, "--protection", "none", "--disk", "16M,format=qcow2")
 	file := filepath.Join(t.TempDir(), "shop.vmctl")
-	for range 2 { // whoever breaks off goes on later
+	for range 2 { // an interrupted export is resumed by the next one
 		ended := make(chan error, 1)
 		go func() { _, err := b.A.CLI(t.Context(), "export", lab.GuestName, file); ended <- err }()
 		b.must(lab.Eventually(t.Context(), 30*time.Second, func() error {
@@ -39,7 +39,7 @@ func TestExport(t *testing.T) {
 	var work api.ExportWork
 	b.must(json.Unmarshal([]byte(out), &work))
 	at := b.recorder.CounterAt(work.Guest.Time.Time)
-	page := filepath.Join(t.TempDir(), "disk.raw") // as a server gives it for a file that it lacks
+	page := filepath.Join(t.TempDir(), "disk.raw") // an error page saved in place of a download
 	b.must(os.WriteFile(page, []byte("<html>404 not found</html>\n"), 0o600))
 	for _, args := range [][]string{{"export", lab.GuestName, file}, {"import", file}, {"import", file + ".part"}, {"import", page}} {
 		if out, err := b.A.CLI(t.Context(), args...); err == nil {
@@ -48,7 +48,7 @@ func TestExport(t *testing.T) {
 			t.Log(err)
 		}
 	}
-	if left, err := b.A.API().Snapshots(t.Context(), lab.GuestName); err != nil || len(left) > 2 { // of those that were cut off, for a day
+	if left, err := b.A.API().Snapshots(t.Context(), lab.GuestName); err != nil || len(left) > 2 { // those of the interrupted exports remain for a day
 		t.Errorf("snapshots are left: %+v, %v", left, err)
 	}
 

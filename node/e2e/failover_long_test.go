@@ -16,9 +16,9 @@ import (
 
 var failoverRandom = seedtest.New()
 
-// TestPowerCutAtRandomMoments cuts the owner's power again and again, there and
-// back: each time the other host goes on with the same guest. Stopped in the end, it
-// is not started by another cut.
+// TestPowerCutAtRandomMoments cuts the power of each owner in turn, and checks that the peer
+// resumes the same guest every time. Once the guest is stopped, another power cut must not start
+// it.
 func TestPowerCutAtRandomMoments(t *testing.T) {
 	b := newBench(t, "--protection", "resume", "--disk", "size=16M,format=qcow2")
 	owner, other := b.A, b.B
@@ -45,8 +45,8 @@ func TestPowerCutAtRandomMoments(t *testing.T) {
 	b.staysStopped()
 }
 
-// TestNetworkRestarted makes the bridges of both hosts anew while a guest is on them:
-// it keeps its network where it runs, and has one where it is taken over.
+// TestNetworkRestarted recreates the bridges of both hosts. The guest must stay reachable on its
+// owner, and be reachable after a failover.
 func TestNetworkRestarted(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.must(lab.RestartNetwork(t.Context(), b.A))
@@ -59,9 +59,9 @@ func TestNetworkRestarted(t *testing.T) {
 	b.resumed(b.B, cut)
 }
 
-// TestOwnerAgentDies kills the owner's agent for longer than a lease: the guard
-// freezes the guest, b takes over. The next agent ends the old copy and leaves
-// nothing of it but the guard's lock.
+// TestOwnerAgentDies kills the owner's agent for longer than a lease, so the guard freezes the
+// guest and it fails over to b. The next agent on a must kill the old QEMU and leave only the
+// guard's lock file.
 func TestOwnerAgentDies(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.withoutStandby()
@@ -79,8 +79,8 @@ func TestOwnerAgentDies(t *testing.T) {
 	}
 }
 
-// TestGuardStopped stops the guard and cuts the owner off: the guard cannot
-// freeze the guest, so the agent, which holds QEMU's pidfd too, ends it.
+// TestGuardStopped stops the guard and isolates the owner. The guard cannot freeze the guest, so
+// the agent, which also holds QEMU's pidfd, must kill QEMU.
 func TestGuardStopped(t *testing.T) {
 	b := sharedBench(t, resumed)
 	guard, err := lab.Parent(b.A.QEMU(t.Context(), b.vm.UUID))
@@ -102,9 +102,9 @@ func TestGuardStopped(t *testing.T) {
 	}
 }
 
-// TestIsolationStop leaves the owner of a guest, whose isolation is stop, without
-// peer and witness: QEMU is ended when the lease is, and the guest booted when the
-// peer is back.
+// TestIsolationStop cuts the owner off from peer and witness under the isolation policy "stop".
+// QEMU must be killed when the lease expires, and the guest must boot when the peer is reachable
+// again.
 func TestIsolationStop(t *testing.T) {
 	b := sharedBench(t, resumed)
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--isolation", "stop")
@@ -133,8 +133,8 @@ func TestIsolationStop(t *testing.T) {
 	b.must(b.W.PowerOn(t.Context()))
 }
 
-// TestGuardStoppedAgentKilled stops the guard, kills the agent, which held QEMU
-// too, and cuts the owner off: the next agent ends the guest before b may run it.
+// TestGuardStoppedAgentKilled stops the guard, kills the agent, which held the other pidfd of QEMU,
+// and isolates the owner. The next agent must kill QEMU before b may run the guest.
 func TestGuardStoppedAgentKilled(t *testing.T) {
 	b := sharedBench(t, resumed)
 	guard, err := lab.Parent(b.A.QEMU(t.Context(), b.vm.UUID))

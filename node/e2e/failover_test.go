@@ -11,8 +11,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestAgentKilled kills the owner's agent: the guest does not notice, and
-// replication goes on with the next agent.
+// TestAgentKilled checks that killing the owner's agent does not disturb the guest, and that the
+// next agent resumes replication.
 func TestAgentKilled(t *testing.T) {
 	b := sharedBench(t, resumed)
 	pid := b.A.QEMU(t.Context(), b.vm.UUID)
@@ -33,8 +33,8 @@ func TestAgentKilled(t *testing.T) {
 	b.resumed(b.B, cut)
 }
 
-// TestQEMUKilled kills QEMU: the guest is started again by its policy, on the
-// same host.
+// TestQEMUKilled checks that the restart policy boots the guest on the same host after QEMU is
+// killed.
 func TestQEMUKilled(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.longRecovered()
@@ -52,15 +52,15 @@ func TestQEMUKilled(t *testing.T) {
 	b.event(b.A, "guest-restart")
 }
 
-// longRecovered waits until a recovery of the guest is so long past that an end of
-// its QEMU does not count as the recovery's.
+// waitUntilStable sleeps until the guest's last recovery is old enough that a QEMU exit no longer
+// counts as a failure of that recovery.
 func (b *bench) longRecovered() {
 	const stable = 10 * time.Second
 	time.Sleep(time.Until(b.recovered.Add(stable + time.Second)))
 }
 
-// TestWitnessLost takes the witness away: guests run on, an alarm is raised and
-// ends when it is back.
+// TestWitnessLost checks that the guest keeps running without the witness, and that an alarm is
+// raised until the witness returns.
 func TestWitnessLost(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.must(b.W.PowerCut(t.Context()))
@@ -74,13 +74,13 @@ func TestWitnessLost(t *testing.T) {
 	}
 }
 
-// TestCableCut cuts the link between the nodes; the witness is reachable from
-// both. The owner goes on, the other never starts the guest.
+// TestCableCut partitions the two nodes while both can reach the witness. The owner must keep
+// running the guest, and the peer must never start it.
 func TestCableCut(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.must(b.Cut(t.Context(), b.A, b.B))
 	b.alarm(b.A, "peer-lost", true)
-	time.Sleep(4 * time.Second) // past lease and window
+	time.Sleep(4 * time.Second) // longer than the lease and the failover window
 	v, err := b.A.Show(t.Context())
 	b.must(err)
 	if v.State != "running" || v.Epoch != b.vm.Epoch {
@@ -100,8 +100,8 @@ func TestCableCut(t *testing.T) {
 	}
 }
 
-// TestOwnerSuspended stops the owner's agent with its links cut: the guard
-// freezes the guest, b takes over, and a does not run it when it wakes.
+// TestOwnerSuspended stops the owner's agent and partitions the nodes. The guard freezes the guest,
+// b takes over, and a must kill its QEMU when the agent continues.
 func TestOwnerSuspended(t *testing.T) {
 	b := sharedBench(t, resumed)
 	stopped := time.Now()
@@ -122,7 +122,7 @@ func TestOwnerSuspended(t *testing.T) {
 	b.synced(b.B)
 }
 
-// atRest looks at the guest's disks on a host where it does not run.
+// verifyDisksAtRest checks the guest's disks on a host where the guest is not running.
 func (b *bench) atRest(h *lab.Host) {
 	b.t.Helper()
 	found, err := h.VerifyDisks(b.t.Context(), b.vm.UUID)
@@ -130,7 +130,8 @@ func (b *bench) atRest(h *lab.Host) {
 	b.t.Logf("the guest's disks at rest on %s: %s", h.Name, found)
 }
 
-// event fails the test unless a host's log has an event of the kind.
+// expectEvent fails the test unless a host has logged an event of this kind since the test began.
+// It does not wait.
 func (b *bench) event(h *lab.Host, kind string) {
 	b.t.Helper()
 	found := false
@@ -144,8 +145,8 @@ func (b *bench) event(h *lab.Host, kind string) {
 	}
 }
 
-// alarm waits until an alarm is raised, or over. What some are about is looked at
-// every 20 s only.
+// waitForAlarm waits until an alarm is raised or cleared. The timeout is long because some
+// conditions are checked only every 20 s.
 func (b *bench) alarm(h *lab.Host, kind string, on bool) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 45*time.Second, func() error {

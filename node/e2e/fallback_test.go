@@ -15,15 +15,16 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// breakSeal gives the stopped guest's image a new ctime, so that the next resync compares all data.
+// forceFullResync gives the stopped guest's image a new ctime, so that the next resync compares all
+// data.
 func (b *bench) breakSeal(h *lab.Host) {
 	b.t.Helper()
 	b.must(os.Chmod(filepath.Join(h.StateDir(), "guests", b.vm.UUID, "disks", "disk0.raw"), 0o600))
 }
 
-// TestPromotedInAResync cuts the owner's power in the middle of a resync: nobody
-// takes the guest over by itself, and an operator who orders it gets the disks as
-// they were before the resync, not those that it had half made.
+// TestPromotedDuringResync cuts the owner's power during a resync. There must be no automatic
+// failover, and a manual promotion must use the disks as they were before the resync, not the
+// partly synchronized ones.
 func TestPromotedInAResync(t *testing.T) {
 	b := sharedBench(t, laden)
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M")
@@ -75,9 +76,9 @@ func TestPromotedInAResync(t *testing.T) {
 	}
 }
 
-// TestPromotedAfterAHandover cuts the new owner's power before what it has written
-// since a handover is back on the former owner: an operator who orders that one to go
-// on gets the disks as they were handed over.
+// TestPromotedAfterSwitchover cuts the new owner's power before its writes since a switchover have
+// been replicated back. A manual promotion of the former owner must use the disks as they were at
+// the switchover.
 func TestPromotedAfterAHandover(t *testing.T) {
 	b := sharedBench(t, laden)
 	b.synced(b.A)
@@ -117,7 +118,7 @@ func TestPromotedAfterAHandover(t *testing.T) {
 	b.must(err)
 	proof, err := b.WaitAnswer(t.Context(), 10*time.Second)
 	b.must(err)
-	if proof.Boots != b.first.Boots+1 || proof.Broken { // the boot on b is not in these disks
+	if proof.Boots != b.first.Boots+1 || proof.Broken { // these disks do not contain the boot on b
 		t.Errorf("first %+v, promoted %+v", b.first, proof)
 	}
 	found, err := b.A.VerifyRunning(t.Context(), b.vm.UUID)

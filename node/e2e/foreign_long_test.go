@@ -10,7 +10,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestImportFetches: an appliance is given by its address.
+// TestImportFromURL checks that an appliance can be imported from an HTTP URL.
 func TestImportFetches(t *testing.T) {
 	s := shell{strangers: newStrangers(t)}
 	s.sh("qemu-img convert -O vmdk -o subformat=streamOptimized disk.raw stream.vmdk; tar cf web.ova stream.vmdk.ovf stream.vmdk")

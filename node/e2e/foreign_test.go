@@ -15,8 +15,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// ovfOf describes a guest with one disk as most programs do; %s are the disk's file, and words of
-// its entry.
+// ovfTemplate is a typical OVF descriptor of a guest with one disk. The two %s are the disk's file
+// name and extra attributes of its File element.
 const ovfOf = `<?xml version="1.0"?>
 <Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData">
   <References><File ovf:id="file1" ovf:href="%s"%s/></References>
@@ -33,7 +33,8 @@ const ovfOf = `<?xml version="1.0"?>
 </Envelope>
 `
 
-// strangers is one host alone, and a directory with a disk that starts.
+// bareLab is a lab without the test guest, plus a directory with a bootable disk image. Commands
+// run on host.
 type strangers struct {
 	t    *testing.T
 	lab  *lab.Lab
@@ -51,7 +52,7 @@ func newStrangers(t *testing.T) *strangers {
 	return s
 }
 
-// newPairOfStrangers gives the host a peer and a witness.
+// newClusterLab returns a bareLab whose two hosts and witness form a cluster.
 func newPairOfStrangers(t *testing.T) *strangers {
 	t.Helper()
 	s := strangersWithoutPower(t)
@@ -87,7 +88,7 @@ func (s *strangers) must(err error) {
 	}
 }
 
-// sh runs commands where the disk is.
+// sh runs a bash script in the directory of the disk image.
 func (s *strangers) sh(commands string) {
 	s.t.Helper()
 	command := exec.CommandContext(s.t.Context(), "bash", "-ec", commands)
@@ -97,7 +98,8 @@ func (s *strangers) sh(commands string) {
 	}
 }
 
-// starts says whether a guest has the disk, and is through with starting from it.
+// expectBoots checks that a guest's disk equals the bootable image, and waits until the guest has
+// booted from it.
 func (s *strangers) starts(name string) api.VM {
 	s.t.Helper()
 	v, err := s.host.API().VM(s.t.Context(), name)
@@ -117,7 +119,7 @@ func (s *strangers) starts(name string) api.VM {
 	return v
 }
 
-// TestImportForeign has guests of other hypervisors start here.
+// TestImportV2V checks that appliances and disk images of other hypervisors import and boot.
 func TestImportForeign(t *testing.T) {
 	s := newStrangers(t)
 	s.sh(`
@@ -143,7 +145,7 @@ func TestImportForeign(t *testing.T) {
 		}
 		s.must(s.host.API().Remove(t.Context(), work.VM, true))
 	}
-	// One byte of a disk that is not as it was, and nothing is left of the guest.
+	// One corrupt byte in a disk must fail the import and leave nothing behind.
 	s.sh(`printf x | dd of=web.ova bs=1 seek=$(($(stat -c %s web.ova) - 20000)) conv=notrunc status=none`)
 	if out, err := s.host.CLI(t.Context(), "import", filepath.Join(s.dir, "web.ova")); err == nil || !strings.Contains(err.Error(), "exit status 2") {
 		t.Errorf("a damaged one: %s, %v", out, err)
@@ -154,8 +156,8 @@ func TestImportForeign(t *testing.T) {
 	}
 }
 
-// TestExportForeign has a guest leave in each format, and start again from what was written; and
-// writes it to a disk of the host, which is asked about and not in use.
+// TestExportV2V exports a guest in each format and boots the re-imported result. It also exports to
+// a block device, which requires confirmation and must not be in use.
 func TestExportForeign(t *testing.T) {
 	s := newStrangers(t)
 	ctx := t.Context()
@@ -202,8 +204,8 @@ func TestExportForeign(t *testing.T) {
 	}
 }
 
-// TestImportMachine copies a disk of a running machine, which is written to meanwhile, from an sshd
-// of its own beside the host.
+// TestImportP2V imports the disk of a running machine over SSH, using a private sshd in the host's
+// namespace.
 func TestImportMachine(t *testing.T) {
 	s := newStrangers(t)
 	s.sh(`

@@ -15,8 +15,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestOwnerDiskFull fills the owner's disk: the guest stands still rather than
-// lose a write, its user is told, and it goes on once there is room.
+// TestOwnerDiskFull fills the owner's disk. The guest must pause rather than lose a write, an alarm
+// must be raised, and the guest must resume once space is free.
 func TestOwnerDiskFull(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.must(b.A.FillDisk())
@@ -47,15 +47,15 @@ func TestOwnerDiskFull(t *testing.T) {
 	b.takenOver()
 }
 
-// TestStandbyDiskFull fills the standby's disk: the guest goes on unprotected,
-// and is protected again once there is room.
+// TestStandbyDiskFull fills the peer's disk. The guest must keep running unprotected, and be
+// protected again once space is free.
 func TestStandbyDiskFull(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.must(b.B.FillDisk())
 	b.alarm(b.A, "unprotected", true)
 	b.alarm(b.B, "disk-low", true)
-	// The write that was not taken outdates the replica; that the link has ended, and
-	// why, another goroutine tells.
+	// The failed write marks the replica outdated, but another goroutine reports why the link
+	// closed, so wait for the reason.
 	v, err := b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.Replica == nil || v.Replica.State == "synced" || !strings.Contains(v.Replica.Reason, "no space") {
 			return fmt.Errorf("the replica is said to be %+v", v.Replica)
@@ -79,13 +79,12 @@ func TestStandbyDiskFull(t *testing.T) {
 	b.takenOver()
 }
 
-// TestLinkPulledInResync takes the cable away while the replica of a returned
-// node is being filled: it does not count meanwhile, and is filled once the cable
-// is back.
+// TestLinkPulledInResync unplugs a returning node during its resync. The replica must not count as
+// protection meanwhile, and the resync must complete once the link is back.
 func TestLinkPulledInResync(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.powerCut(b.B)
-	b.must(b.B.Slow(t.Context(), 4_000_000)) // its memory takes a minute
+	b.must(b.B.Slow(t.Context(), 4_000_000)) // copying its memory takes a minute
 	b.must(b.B.PowerOn(t.Context()))
 	resync := func(v api.VM) error {
 		if v.Replica == nil || v.Replica.State != "resync" {
@@ -104,8 +103,9 @@ func TestLinkPulledInResync(t *testing.T) {
 	b.takenOver()
 }
 
-// takenOver cuts a's power once the guest is protected, and sees it go on on b. What
-// a raised is over by then, or its next agent would not know for half a minute.
+// expectFailover waits until the guest is protected, cuts a's power and checks that the guest
+// resumes on b. It first waits for rpo-exceeded to clear, because a's next agent would take half a
+// minute to clear the alarm.
 func (b *bench) takenOver() {
 	b.t.Helper()
 	b.alarm(b.A, "rpo-exceeded", false)

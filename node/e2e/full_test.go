@@ -7,7 +7,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// goesOn waits until the guest has worked on for a second.
+// waitForProgress waits until the guest has done one second of work since the given status, without
+// a reboot.
 func (b *bench) goesOn(from lab.Proof) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {

@@ -15,10 +15,9 @@ import (
 
 var halfwayRandom = seedtest.New()
 
-// TestAgentKilledWhileTakingOver kills the agent that takes a guest over within
-// milliseconds of the guest's being put under the new epoch: before its disks are
-// rolled back, before it is let go on, or right after. The next agent finishes what
-// was begun, with the memory, whichever it was.
+// TestAgentKilledDuringFailover kills the new owner's agent within milliseconds of the standby
+// being claimed for the new epoch: before the disks are rolled back, before the guest is resumed,
+// or just after. In each case the next agent must complete the failover with the guest's memory.
 func TestAgentKilledWhileTakingOver(t *testing.T) {
 	b := sharedBench(t, resumed)
 	owner, other := b.A, b.B
@@ -38,8 +37,8 @@ func TestAgentKilledWhileTakingOver(t *testing.T) {
 		b.must(other.KillAgent())
 		logged := len(b.logOf(other))
 		b.must(other.StartAgent(t.Context()))
-		// An agent that finds a takeover unfinished renews no lease for a window: a guest that
-		// runs already is frozen towards its end.
+		// An agent that finds an unfinished failover renews no lease for one window, so a guest
+		// that is already running is frozen near the end of that window.
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 			if !bytes.Contains(b.logOf(other)[logged:], []byte("runs with leases")) {
 				return errors.New("the next agent has no lease")

@@ -14,14 +14,15 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestFirstDevicesThatCome: the guest has booted without any that could go. A file of it has them, with its memory and addresses.
+// TestFirstHotplug hot-plugs a disk and a NIC into a guest that booted without removable devices.
+// An export of the guest must preserve the devices, the memory and the IP addresses.
 func TestFirstDevicesThatCome(t *testing.T) {
 	s := shell{strangers: strangersWithoutPower(t)}
 	s.must(s.host.PowerOn(t.Context()))
 	g := s.guest(s.host, "web", "10.77.0.61", "--nic", "bridge=br0", "--ip", "10.77.0.61/24")
 	s.vmctl("vm", "disk", "add", "web", "8M")
 	s.vmctl("vm", "nic", "add", "web", "network=back")
-	const has = "ls /sys/class/net /sys/block | grep -c -e ^eth -e ^vd" // the seed is a disk, too
+	const has = "ls /sys/class/net /sys/block | grep -c -e ^eth -e ^vd" // the cloud-init seed counts as a disk
 	s.must(g.Says(t.Context(), has, "4"))
 	s.vmctl("export", "web", s.dir+"/web.vmctl")
 	s.vmctl("export", "web", s.dir+"/web.ova")
@@ -42,8 +43,8 @@ func (s shell) refuses(want string, args ...string) {
 	}
 }
 
-// TestHardwareWhileItRuns: disks, cards, CPUs and memory come and go, and the peer's standby
-// resumes the machine that this has made.
+// TestHotplug adds and removes disks, NICs, CPUs and memory while the guest runs, and checks that
+// the standby on the peer resumes the resulting machine.
 func TestHardwareWhileItRuns(t *testing.T) {
 	s, name := shell{strangers: newPairOfStrangers(t)}, lab.GuestName
 	a, b := s.lab.A, s.lab.B
@@ -90,7 +91,7 @@ func TestHardwareWhileItRuns(t *testing.T) {
 	if left, _ := filepath.Glob(filepath.Join(b.StateDir(), "guests", g.UUID, "disks", "first*")); len(left) > 0 {
 		t.Errorf("the peer still has %v", left)
 	}
-	says("for s in /sys/bus/pci/slots/*; do ! grep -q :01:0a $s/address || echo 0 >$s/power; done", "") // it ejects the disk
+	says("for s in /sys/bus/pci/slots/*; do ! grep -q :01:0a $s/address || echo 0 >$s/power; done", "") // the guest ejects the disk itself
 	says(disks, "disk0 second")
 	s.must(a.PowerOn(t.Context()))
 	s.until(lab.SyncedSince(time.Now()))

@@ -22,11 +22,11 @@ var heldFaultsRandom = seedtest.New()
 
 var heldFaults = flag.Int("held.faults", 3, "take a guest whose output is held over so many times while clients talk with it")
 
-// TestHeldAmidFaults has clients ask a guest, each over one connection, while its hosts lose
-// power, cable and agent at any moment, and its agent stands still in the middle of frames. No
-// answer is ever taken back, and no connection ends. With checkpoints alone, which comes first,
-// the same clients see one of the two soon. TCP hides frames that come twice or out of order: the
-// guest's numbered records show them.
+// TestHeldAmidFaults checks output buffering under faults. Clients use persistent connections while
+// the owner loses power, link or agent at random times, and the agent is stopped in the middle of
+// forwarding frames. No response may be rolled back and no connection may break. As a control, the
+// test first shows that the same clients soon see such a failure with checkpoints alone. TCP hides
+// duplicated and reordered frames, so the guest's numbered records are checked for those.
 func TestHeldAmidFaults(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.afterwards("vm", "set", lab.GuestName, "--protection", "resume")
@@ -50,7 +50,7 @@ func TestHeldAmidFaults(t *testing.T) {
 	clients = b.talk()
 	for n := range *heldFaults {
 		fault := heldFaultKinds[n%len(heldFaultKinds)]
-		for range heldFaultsRandom.IntN(6) { // in the middle of frames, often: one client fetches again and again
+		for range heldFaultsRandom.IntN(6) { // often in mid-frame, since one client downloads continuously
 			time.Sleep(time.Duration(heldFaultsRandom.Int64N(int64(300 * time.Millisecond))))
 			b.must(b.A.Signal(syscall.SIGSTOP))
 			time.Sleep(time.Duration(heldFaultsRandom.Int64N(int64(80 * time.Millisecond))))
@@ -83,8 +83,8 @@ var heldFaultKinds = []heldFault{
 	{"agent stopped", func(b *bench) error { return b.A.Signal(syscall.SIGSTOP) }, func(b *bench) error { return b.A.Signal(syscall.SIGCONT) }},
 }
 
-// strike has the other host take the guest over, and mends the fault. last is what was heard of
-// the guest before.
+// failOverWith injects a fault, waits for the failover and repairs the fault. last is the last
+// counter received from the old owner.
 func (b *bench) strike(fault heldFault) (last uint64, stint lab.Stint) {
 	b.t.Helper()
 	time.Sleep(time.Duration(heldFaultsRandom.Int64N(int64(time.Second))))
@@ -99,11 +99,11 @@ func (b *bench) strike(fault heldFault) (last uint64, stint lab.Stint) {
 	return last, stint
 }
 
-// talkers are clients that ask a guest all the time, until one sees that something is wrong.
+// trafficClients send requests to the guest continuously until they see an error.
 type talkers struct {
 	conns            []*client
 	answers, fetched atomic.Int64
-	ended            chan error // of each
+	ended            chan error // one error per client
 	over             int
 }
 
@@ -132,13 +132,13 @@ func (b *bench) talk() *talkers {
 				return
 			}
 			t.fetched.Add(n)
-			time.Sleep(time.Duration(heldFaultsRandom.Int64N(int64(200 * time.Millisecond)))) // others are to be heard, too
+			time.Sleep(time.Duration(heldFaultsRandom.Int64N(int64(200 * time.Millisecond)))) // leaves bandwidth for other traffic
 		}
 	}()
 	return t
 }
 
-// failed waits for a client that sees something wrong.
+// waitForError returns the next error that a client sees, or nil after the timeout.
 func (t *talkers) failed(patience time.Duration) error {
 	select {
 	case err := <-t.ended:
@@ -158,7 +158,7 @@ func (t *talkers) end() {
 	}
 }
 
-// fetch has the guest send so many bytes.
+// fetch downloads size bytes from the guest.
 func (c *client) fetch(size int64) (int64, error) {
 	answer, err := c.request(fmt.Sprintf("/bytes?n=%d", size))
 	if err != nil {
@@ -172,7 +172,7 @@ func (c *client) fetch(size int64) (int64, error) {
 	return n, err
 }
 
-// counter is what the guest answers.
+// counter returns the guest's current step counter.
 func (c *client) counter() (uint64, error) {
 	answer, err := c.request("/")
 	if err != nil {

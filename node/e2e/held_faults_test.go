@@ -7,7 +7,7 @@ import (
 	"vmctl/node/api"
 )
 
-// held waits until the guest is protected, and its output held.
+// waitForBuffering waits until output buffering is active and the replica is in sync.
 func (b *bench) held() {
 	b.t.Helper()
 	_, err := b.A.WaitState(b.t.Context(), time.Minute, func(v api.VM) error {

@@ -18,7 +18,7 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// secondBridge is a lab whose hosts have another bridge, br1.
+// secondBridge prepares a lab by adding the bridge br1 to both hosts.
 func secondBridge(l *lab.Lab) error {
 	for _, h := range []*lab.Host{l.A, l.B} {
 		for _, args := range []string{"link add br1 type bridge", "link set br1 mtu 9000 up", "addr add 10.88.0.1/24 dev br1"} {
@@ -30,9 +30,9 @@ func secondBridge(l *lab.Lab) error {
 	return plain(l)
 }
 
-// TestHeldFrames has a guest whose output is held send frames of every kind out of its second
-// card: each leaves whole, in its order, once. It gets an address by DHCP there, and where it
-// goes on after a power cut, the switches hear of it.
+// TestBufferedFrames has a guest with output buffering send frames of every kind from its second
+// NIC. Each frame must leave intact, in order and exactly once. DHCP must work on that NIC, and
+// after a failover the NIC's new location must be announced to the switches.
 func TestHeldFrames(t *testing.T) {
 	b := lastBench(t, &kind{prepare: secondBridge, flags: []string{"--protection", "ft", "--nic", "bridge=br0", "--nic", "bridge=br1"}})
 	b.synced(b.A)
@@ -69,7 +69,7 @@ func TestHeldFrames(t *testing.T) {
 	})
 
 	there := make(chan int, 1)
-	go func() { // its card there waits for the takeover
+	go func() { // the standby's NIC already exists on b
 		announced := 0
 		defer func() { there <- announced }()
 		heard, err := lab.HearFrames(t.Context(), b.B, "br1")
@@ -92,10 +92,10 @@ func TestHeldFrames(t *testing.T) {
 	}
 }
 
-// announcements are QEMU's for each card.
+// announcements is the number of RARP frames that QEMU sends for each NIC.
 const announcements = 5
 
-// get asks the guest for something.
+// get sends a GET request to the guest and returns the response body.
 func (b *bench) get(path string) string {
 	b.t.Helper()
 	answer, err := b.client().request(path)

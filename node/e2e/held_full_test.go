@@ -14,14 +14,15 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestHeldFull fills the gate of a guest that is silent without its peer, and asks it for more
-// over TCP. All of that comes when the peer is back.
+// TestOutputBufferFull fills the output buffer of a guest with --degraded=hold while its peer is
+// unreachable, then requests more data over TCP. All of that data must arrive once the peer is
+// back.
 func TestHeldFull(t *testing.T) {
 	b := newBench(t, "--protection", "ft", "--degraded", "hold")
 	b.held()
 	filler, c := b.client(), b.client()
 	b.must(b.Cut(t.Context(), b.A, b.B))
-	// 39 MB. TCP alone would stop at its window.
+	// Request 39 MB of raw frames, because TCP output alone would stop at its window.
 	_, err := io.WriteString(filler.conn, strings.Repeat("GET /frames?card=eth0&kind=jumbo HTTP/1.1\r\nHost: guest\r\n\r\n", 22))
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), time.Minute, func() error {

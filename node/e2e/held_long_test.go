@@ -12,9 +12,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestHeldWithoutPeer takes the peer away from a guest whose output is held. It is heard
-// again once its replica does not count; or if its user wants so, when the peer is back. An
-// agent that is killed takes the way out along, until the next one runs.
+// TestBufferingWithoutPeer partitions a guest with output buffering from its peer. Output must
+// resume once the replica is outdated or, with --degraded=hold, only when the peer is back. Killing
+// the agent blocks output until the next agent runs.
 func TestHeldWithoutPeer(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.afterwards("vm", "set", lab.GuestName, "--protection", "resume", "--degraded", "run")
@@ -41,7 +41,7 @@ func TestHeldWithoutPeer(t *testing.T) {
 	b.must(b.Cut(t.Context(), b.A, b.B))
 	b.alarm(b.A, "unprotected", true)
 	before := b.recorder.Records()
-	time.Sleep(3 * time.Second) // nothing says that something will never come
+	time.Sleep(3 * time.Second) // only waiting can show that nothing arrives
 	if heard := b.recorder.Records() - before; heard > 0 {
 		t.Errorf("%d records left the host although the peer could not have them", heard)
 	}
@@ -51,7 +51,8 @@ func TestHeldWithoutPeer(t *testing.T) {
 	b.goesOn(last)
 }
 
-// TestHeldForTrial measures what held output costs, and leaves the guest as it was.
+// TestBufferingOverheadReport checks that `vmctl ft try` reports the overhead of output buffering
+// and leaves the guest's protection unchanged.
 func TestHeldForTrial(t *testing.T) {
 	b := sharedBench(t, resumed)
 	out, err := b.A.CLI(t.Context(), "ft", "try", lab.GuestName, "--for", "12s")

@@ -9,9 +9,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestHeldOutput cuts the power of a guest whose output is held: where it goes on it knows
-// all that anybody has heard of it. With checkpoints alone it does not, which shows that the
-// test sees it.
+// TestOutputBuffering cuts the power of a guest with output buffering, and checks that the resumed
+// guest has not forgotten any output that a client received. As a control, the guest must forget
+// output with checkpoints alone.
 func TestHeldOutput(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.afterwards("vm", "set", lab.GuestName, "--protection", "resume", "--interval", "0.5")

@@ -15,8 +15,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestBadInput asks live agents for what cannot be: each time a clear message,
-// the right exit code, and nothing half-made left behind.
+// TestBadInput sends invalid requests to live agents. Each must fail with a clear message and the
+// right exit code, and leave no files behind.
 func TestBadInput(t *testing.T) {
 	own := &kind{}
 	shared.take(t, own, true)
@@ -104,8 +104,8 @@ func TestBadInput(t *testing.T) {
 	usedToken(t, l, good)
 }
 
-// usedToken joins with a token that was kept through all the refusals, and then
-// again with the same.
+// testTokenIsSingleUse checks that a join token is still valid after the refused requests, and can
+// be used only once.
 func usedToken(t *testing.T, l *lab.Lab, good string) {
 	t.Helper()
 	_, err := l.A.CLI(t.Context(), "vm", "rm", "first")
@@ -122,7 +122,7 @@ func usedToken(t *testing.T, l *lab.Lab, good string) {
 	}
 }
 
-// token makes a host's cluster and a token for it.
+// initClusterToken initializes a cluster on a host and returns a join token.
 func token(t *testing.T, h *lab.Host, cluster string) string {
 	t.Helper()
 	_, err := h.CLI(t.Context(), "cluster", "init", cluster)
@@ -132,13 +132,13 @@ func token(t *testing.T, h *lab.Host, cluster string) string {
 	return strings.TrimSpace(out)
 }
 
-// moreThanAll is a little more than the memory of this machine.
+// excessiveMemory returns a size 1 MiB larger than this machine's memory.
 func moreThanAll(t *testing.T) string {
 	t.Helper()
 	return fmt.Sprintf("%dM", memoryHere(t)+1)
 }
 
-// memoryHere is this machine's, in whole MiB.
+// totalMemoryMiB returns this machine's memory in MiB, rounded down.
 func memoryHere(t *testing.T) int {
 	t.Helper()
 	data, err := os.ReadFile("/proc/meminfo")

@@ -10,7 +10,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// left lists the hosts' files, directories too, but for what the lab writes down of QEMUs.
+// listLabFiles lists the files and directories of the lab's hosts, except the QEMU traces.
 func left(t *testing.T, l *lab.Lab) (list []string) {
 	t.Helper()
 	runs := func(h *lab.Host) string { return filepath.Dir(filepath.Dir(h.OwnQEMU())) }

@@ -16,22 +16,24 @@ import (
 	"vmctl/vm/disk"
 )
 
-// TestInstantRestore has a guest run from a backup before its disks are here. The place goes
-// away meanwhile, and so does the agent. At the end all is here, and the guest is protected as
-// it was.
+// TestInstantRestore runs a guest from a backup while its disks are still being streamed. The
+// backup target becomes unreachable and the agent is killed meanwhile. In the end the disks must be
+// complete and the guest protected as before.
 func TestInstantRestore(t *testing.T) {
 	instantRestore(t, func(h *lab.Host) error { return errors.Join(h.KillAgent(), h.StartAgent(t.Context())) }, false)
 }
 
-// TestInstantRestoreOverAPowerCut has the host lose power meanwhile: the guest boots again from
-// what is here and what is in the backup.
+// TestInstantRestoreOverAPowerCut cuts the host's power during streaming. The guest must boot again
+// from the local data plus the backup.
 func TestInstantRestoreOverAPowerCut(t *testing.T) {
 	instantRestore(t, func(h *lab.Host) error { return errors.Join(h.PowerCut(t.Context()), h.PowerOn(t.Context())) }, true)
 }
 
-// instantRestore restores a guest whose host is cut off in the middle; boots: the guest, too.
+// instantRestore runs an instant restore and interrupts it with cut. boots tells whether the
+// interruption reboots the guest.
 func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
-	// What is at its end is not here for some seconds: no part before that is all empty.
+	// No part of the image is entirely empty, so streaming takes several seconds to reach the data
+	// at its end.
 	image := filepath.Join(t.TempDir(), "large.raw")
 	file, err := os.Create(image)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// bridge makes a bridge on a host, which its guests want.
+// addBridge creates a bridge on a host.
 func (b *bench) bridge(h *lab.Host, name string) {
 	b.t.Helper()
 	for _, args := range [][]string{{"add", name, "type", "bridge"}, {"set", name, "up"}} {
@@ -25,9 +25,9 @@ func (b *bench) bridge(h *lab.Host, name string) {
 	}
 }
 
-// TestBridgeMissingOnThePeer: a guest that the other host could not run is not
-// protected, and says so. When its host dies all the same, it waits there for what it
-// lacks, and keeps its memory.
+// TestBridgeMissingOnThePeer checks that a guest is reported as unprotected if the peer lacks its
+// bridge. If the owner fails anyway, the guest must wait on the peer until the bridge exists, and
+// then resume with its memory.
 func TestBridgeMissingOnThePeer(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	ctx := t.Context()

@@ -19,7 +19,7 @@ var (
 	files  lab.GuestFiles
 )
 
-// release shows that a regression test fails on the release that had the fault.
+// release is used to show that a regression test fails on the release that had the bug.
 var release = flag.String("release", "", "run the vmctl of this commit in place of the current one")
 
 func TestMain(m *testing.M) {
@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// prepare builds what all tests share.
+// buildAndRun builds vmctl and the test guest, and runs the tests.
 func prepare(m *testing.M) (int, error) {
 	ctx := context.Background()
 	root, err := filepath.Abs("../..")
@@ -58,37 +58,37 @@ func prepare(m *testing.M) (int, error) {
 	return m.Run(), nil
 }
 
-// bench is one lab with a guest on a, watched.
+// testbed is a lab with the test guest running on A and a recorder watching it.
 type bench struct {
 	*lab.Lab
-	A, B     *lab.Host // the guest's owner when the test began, and its peer
+	A, B     *lab.Host // the guest's owner at the start of the test, and its peer
 	t        *testing.T
 	kind     *kind
-	last     bool   // nobody has it after this test
-	vm       api.VM // as the test found it
+	last     bool   // the lab is destroyed after this test
+	vm       api.VM // the guest at the start of the test
 	recorder *lab.Recorder
 	first    lab.Proof
-	saved    api.VM // as it was seen last with a complete replica
+	saved    api.VM // the guest when its replica was last seen in sync
 	ear      *lab.Ear
 	began    time.Time
-	logged   map[*lab.Host]int // bytes of the host's log by then
-	census   []string          // what ran on owner, peer and witness when the lab was new
-	undo     [][]string        // commands that mend what the test has changed
-	// recovered is when the guest was recovered last, at the latest.
+	logged   map[*lab.Host]int // size of each host's log at the start of the test
+	census   []string          // process kinds on owner, peer and witness in the new lab
+	undo     [][]string        // vmctl commands that revert the test's changes
+	// recovered is an upper bound for the time of the guest's last recovery.
 	recovered time.Time
-	mended    bool // another test can have it
+	mended    bool // the lab is clean and can go to another test
 }
 
-// newBench has a lab of its own, with a guest made with these flags. Tests to which
-// a qcow2 disk matters need one: a replica's disks are raw, and so are those of a
-// guest that was taken over.
+// newTestbed returns a fresh lab whose guest is created with the given flags. Tests that depend on
+// a qcow2 disk need a fresh lab, because a replica's disks are raw, and so are a guest's disks
+// after a failover.
 func newBench(t *testing.T, flags ...string) *bench {
 	t.Helper()
 	return lastBench(t, &kind{prepare: plain, flags: flags})
 }
 
-// form forms a cluster, starts a guest on a and waits until it answers and, if it
-// is protected, its replica is complete.
+// create forms a cluster, starts the guest on A, and waits until the guest responds and, if it is
+// protected, its replica is in sync.
 func (b *bench) form() {
 	b.t.Helper()
 	ctx := b.t.Context()
@@ -123,7 +123,8 @@ func (b *bench) form() {
 	}
 }
 
-// begin notes where the test begins, and looks at the hosts' logs at its end.
+// begin records the start time and log offsets of the test, and checks the hosts' logs for races
+// and panics when the test ends.
 func (b *bench) begin() {
 	b.began, b.logged = time.Now(), map[*lab.Host]int{}
 	for _, h := range b.Hosts() {
@@ -140,8 +141,8 @@ func (b *bench) begin() {
 	})
 }
 
-// watch begins to record the guest and waits until it is as it has to be when a
-// test begins.
+// watch starts the recorder, which fails the test on any violation. It waits until the guest
+// responds and, if it is protected, its replica is up to date.
 func (b *bench) watch() {
 	b.t.Helper()
 	ctx := b.t.Context()
@@ -156,16 +157,16 @@ func (b *bench) watch() {
 			b.t.Log("no second execution: ", text)
 		}
 	})
-	b.first, err = b.WaitAnswer(ctx, 3*time.Minute) // several emulated guests may boot at once
+	b.first, err = b.WaitAnswer(ctx, 3*time.Minute) // several emulated guests may be booting at once
 	b.must(err)
-	b.heardSince(b.began) // a guest may answer before its first record, which tests compare with
+	b.heardSince(b.began) // tests need a first record, which may follow the first response
 	if b.vm.Protection.Level != "none" {
 		b.saved, err = b.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now()))
 		b.must(err)
 	}
 }
 
-// close removes the lab.
+// close removes the lab and stops the webhook.
 func (b *bench) close() error {
 	if b.ear != nil {
 		b.ear.Close()
@@ -176,7 +177,7 @@ func (b *bench) close() error {
 	return b.Lab.Close()
 }
 
-// logOf is what a host has logged since the test began.
+// logOf returns what a host has logged since the test began.
 func (b *bench) logOf(h *lab.Host) []byte { return lab.Since(h.LogFile(), int64(b.logged[h])) }
 
 func (b *bench) must(err error) {
@@ -186,7 +187,8 @@ func (b *bench) must(err error) {
 	}
 }
 
-// synced waits until the guest's owner has a complete replica.
+// waitSynced waits until owner reports that the replica is in sync, and stores that view in
+// lastSynced.
 func (b *bench) synced(owner *lab.Host) api.VM {
 	b.t.Helper()
 	v, err := owner.WaitState(b.t.Context(), time.Minute, lab.Synced)
@@ -195,9 +197,9 @@ func (b *bench) synced(owner *lab.Host) api.VM {
 	return v
 }
 
-// resumed checks that the guest on a host is the one that was started: same
-// memory, not older than its last checkpoint, counter going on, nothing broken,
-// its disks as sound as its memory.
+// expectResumed checks that the guest resumed on a host after the given time: it has not rebooted,
+// its state is no older than its last checkpoint, its counter advances, and its memory and disks
+// are intact.
 func (b *bench) resumed(on *lab.Host, after time.Time) lab.Stint {
 	b.t.Helper()
 	stint, err := b.recorder.WaitOn(b.t.Context(), on.Name, after, 30*time.Second)
@@ -216,9 +218,9 @@ func (b *bench) resumed(on *lab.Host, after time.Time) lab.Stint {
 	return stint
 }
 
-// notTaken sees that b has missed the owner, and has not started the guest when its
-// lease and the window after it are long over: b counts them by the same clock as this
-// test, however slow either is.
+// expectNoFailover checks that B has noticed the loss of the owner but has not started the guest,
+// long after the lease and the failover window have ended. B uses the same clock as the test, so a
+// slow machine does not shorten the wait.
 func (b *bench) notTaken() {
 	b.t.Helper()
 	b.alarm(b.B, "peer-lost", true)
@@ -228,7 +230,8 @@ func (b *bench) notTaken() {
 	}
 }
 
-// tell prints what a person would look at after a failure.
+// dumpDiagnostics logs the hosts' logs, the guest's console, the notifications and the stints after
+// a failure.
 func (b *bench) tell() {
 	for _, h := range b.Hosts() {
 		b.t.Logf("--- log of %s\n%s", h.Name, lab.LastLines(b.logOf(h), 40))

@@ -20,7 +20,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// prometheus is a server that asks both nodes each second.
+// prometheus is a client of a Prometheus server that scrapes both nodes every second.
 type prometheus struct {
 	*http.Client
 	addr string
@@ -28,8 +28,8 @@ type prometheus struct {
 
 func metricsPort(h *lab.Host) string { return h.Addr + ":9743" }
 
-// startPrometheus starts a real one on the guests' switch, with the package's alert rules.
-// Their patience is cut short: the test has none.
+// startPrometheus starts a real Prometheus server on the switch with the packaged alert rules.
+// Their "for" durations are shortened to one second.
 func startPrometheus(b *bench) *prometheus {
 	b.t.Helper()
 	program, err := exec.LookPath("prometheus")
@@ -76,7 +76,7 @@ scrape_configs:
 	return p
 }
 
-// value is the only one that a query gives.
+// value returns the result of a query, and fails unless there is exactly one.
 func (p *prometheus) value(query string) (string, error) {
 	var answer struct {
 		Data struct {
@@ -99,7 +99,7 @@ func (p *prometheus) value(query string) (string, error) {
 	return fmt.Sprint(answer.Data.Result[0].Value[1]), nil
 }
 
-// tells waits until a query has a value.
+// waitForMetric waits until a query returns want.
 func (b *bench) tells(p *prometheus, query, want string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
@@ -111,8 +111,8 @@ func (b *bench) tells(p *prometheus, query, want string) {
 	}))
 }
 
-// TestPrometheus: a server that asks both nodes sees a guest go on at the other one, and
-// its alert about the host that is away fires and ends.
+// TestPrometheus checks that Prometheus sees a guest fail over, and that the alert for the
+// unreachable host fires and resolves.
 func TestPrometheus(t *testing.T) {
 	b := lastBench(t, &kind{flags: []string{"--protection", "resume"}, prepare: func(l *lab.Lab) error {
 		return errors.Join(l.A.Configure("metrics: "+metricsPort(l.A)+"\n"), l.B.Configure("metrics: "+metricsPort(l.B)+"\n"))
@@ -133,7 +133,7 @@ func TestPrometheus(t *testing.T) {
 	b.lint(p, "http://"+metricsPort(b.B)+"/metrics")
 }
 
-// lint has Prometheus' own tool look at what a node says.
+// lintMetrics checks a node's metrics with promtool.
 func (b *bench) lint(p *prometheus, from string) {
 	b.t.Helper()
 	tool, err := exec.LookPath("promtool")

@@ -28,7 +28,7 @@ var moveOnly = flag.String("migrate.only", "", "throw only the faults with these
 
 var moveSeed = flag.Uint64("migrate.seed", 0, "the order of an earlier run")
 
-// moveFault happens to a guest on its way between two hosts; mend makes it good.
+// migrationFault is a fault injected during a migration. repair, which may be nil, undoes it.
 type moveFault struct {
 	name  string
 	throw func(b *bench, from, to *lab.Host) error
@@ -72,12 +72,12 @@ func (b *bench) killProcess(h *lab.Host) error {
 	return nil
 }
 
-// killGuard kills the process that has started the guest's QEMU.
+// killGuard kills the guard, which is the parent of the guest's QEMU.
 func (b *bench) killGuard(h *lab.Host) error {
 	pid := h.Process(context.Background(), b.vm.UUID)
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
-		return nil // there is none
+		return nil // no QEMU is running
 	}
 	_, after, _ := strings.Cut(string(status), "PPid:")
 	guard := 0
@@ -87,8 +87,8 @@ func (b *bench) killGuard(h *lab.Host) error {
 	return syscall.Kill(guard, syscall.SIGKILL)
 }
 
-// TestMigrateAmidFaults has a fault happen as a phase of a move begins. Whatever it is, the
-// guest then runs in one place, whole, and nothing of it is left in the other.
+// TestMigrateAmidFaults injects a fault at the start of a migration phase. Afterwards the guest
+// must run intact on exactly one host, and nothing of it may remain on the other.
 func TestMigrateAmidFaults(t *testing.T) {
 	b := lastBench(t, &kind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error {
 		return errors.Join(l.A.SmallDisk(512<<20), l.B.SmallDisk(512<<20))
@@ -120,7 +120,7 @@ func TestMigrateAmidFaults(t *testing.T) {
 		_, err := from.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{Mode: m.mode, MaxDowntimeSeconds: 15}, func(now api.Migration) error {
 			if now.Phase == string(m.phase) && len(thrown) == 0 {
 				thrown <- m.fault.throw(b, from, to)
-				go func() { // the move may wait for what is away
+				go func() { // the migration may be waiting for the failed component
 					time.Sleep(3 * time.Second)
 					if m.fault.mend == nil {
 						mended <- nil
@@ -129,7 +129,7 @@ func TestMigrateAmidFaults(t *testing.T) {
 					mended <- m.fault.mend(b, from, to)
 				}()
 				if m.fault.name == cancelled {
-					return context.Canceled // which ends the connection, as Ctrl-C does
+					return context.Canceled // closes the connection, as Ctrl-C does
 				}
 			}
 			return nil
@@ -154,8 +154,8 @@ func TestMigrateAmidFaults(t *testing.T) {
 	}
 }
 
-// inOnePlace says on which of two hosts a guest without protection runs, if the other one
-// has nothing of it.
+// soleRunningHost returns which of two hosts runs an unprotected guest. It fails if the other host
+// still has a QEMU or disks of the guest.
 func (b *bench) inOnePlace(one, two *lab.Host) (*lab.Host, error) {
 	v, err := one.Show(b.t.Context())
 	if err != nil {

@@ -20,9 +20,9 @@ import (
 
 var moves = flag.Int("migrate.moves", 4, "move a guest to and fro so many times while a client talks with it")
 
-// TestMigrateUnnoticed moves a guest that changes 10 MB of memory a second and writes to its
-// disk to and fro, while a client asks it over one connection, one question after the other. Every
-// question is answered, and nothing is left on the host that the guest has left.
+// TestMigrateUnnoticed repeatedly live-migrates a guest that dirties 10 MB of memory a second and
+// writes to its disk, while a client sends requests over one connection. Every request must be
+// answered, and nothing may remain on the source.
 func TestMigrateUnnoticed(t *testing.T) {
 	b := newBench(t, "--protection", "none", "--memory", "192M", "--append", lab.KernelLine()+" guest.memory=16M guest.dirty=10M")
 	busy := b.client()
@@ -71,7 +71,7 @@ func TestMigrateUnnoticed(t *testing.T) {
 	t.Logf("its disks: %s", found)
 }
 
-// nothingLeft says what a host has of a guest that has left it.
+// checkNoLeftovers fails if a host that the guest has left still has its QEMU, taps or RAM files.
 func (b *bench) nothingLeft(h *lab.Host) error {
 	taps, err := h.Taps(b.t.Context())
 	if err != nil {
@@ -87,8 +87,8 @@ func (b *bench) nothingLeft(h *lab.Host) error {
 	return nil
 }
 
-// TestMigrateThatFails: a guest whose move fails at any moment runs on where it is, and
-// has what it had.
+// TestMigrationFailures checks that a guest keeps running unchanged on the source after a migration
+// times out, loses its destination or loses its agent.
 func TestMigrateThatFails(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	if out, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--timeout", "0.3s"); err == nil {
@@ -124,8 +124,8 @@ func TestMigrateThatFails(t *testing.T) {
 	}
 }
 
-// TestMigratePaused: a guest that its user pauses while it stands still for its move is
-// paused afterwards, and one that nobody pauses goes on.
+// TestMigratePaused checks migrations that pause the guest for the whole copy. A guest that the
+// user pauses meanwhile must stay paused, and any other guest must resume.
 func TestMigratePaused(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	from, to := b.A, b.B
@@ -135,7 +135,7 @@ func TestMigratePaused(t *testing.T) {
 			b.must(err)
 		})
 		_, err := from.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{Mode: api.MoveStopped, MaxBandwidth: 8 << 20}, func(m api.Migration) error {
-			if m.Phase == "pre-copy" && m.MemoryProgress > 0 && want == "paused" { // it stands still
+			if m.Phase == "pre-copy" && m.MemoryProgress > 0 && want == "paused" { // the migration has paused the guest
 				pause()
 			}
 			return nil
@@ -162,8 +162,7 @@ func TestMigratePaused(t *testing.T) {
 	b.goesOn(stopped)
 }
 
-// TestMigrateRemoved: a guest that its user removes in the middle of its move is gone, on
-// both hosts.
+// TestMigrateRemoved checks that a guest removed during its migration disappears from both hosts.
 func TestMigrateRemoved(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	moved := b.reaches(b.A, lab.GuestName, "pre-copy", 0)
@@ -185,8 +184,9 @@ func TestMigrateRemoved(t *testing.T) {
 	}
 }
 
-// TestMigrateToBrokenQEMU: where the peer's QEMU takes no state, the guest stays if that is known in
-// time, and otherwise the command does not call a reboot a migration.
+// TestMigrateToBrokenQEMU migrates to a peer whose QEMU cannot load state. The guest must stay on
+// the source if the failure is detected in time. Otherwise the command must report the reboot as a
+// failure.
 func TestMigrateToBrokenQEMU(t *testing.T) {
 	const broken = "case \"$*\" in *guest=shop,*-incoming*) echo no state today >&2; exit 1;; esac\nexec %s \"$@\"\n"
 	b := lastBench(t, &kind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error {

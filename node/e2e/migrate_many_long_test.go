@@ -16,8 +16,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestMigrateMany moves guests in both directions at once, then empties a host of all. What
-// a move takes grows with what a guest uses of its disk and its memory, not with what it has.
+// TestMigrateMany migrates guests in both directions at once, then drains a host. The cost of a
+// migration should depend on the disk and memory that a guest uses, not on their size.
 func TestMigrateMany(t *testing.T) {
 	l, err := lab.New(t.Context(), binary, t.Logf)
 	must := func(err error) {
@@ -83,8 +83,8 @@ func TestMigrateMany(t *testing.T) {
 	}
 }
 
-// partlyUsed makes a disk that has data after its first GiB, and holes elsewhere: the
-// guest keeps a log at its beginning.
+// writePartlyUsedDisk creates a sparse disk with data after its first GiB. The start stays empty
+// because the guest writes a log there.
 func partlyUsed(path string, size, used int64) (err error) {
 	file, err := os.Create(path)
 	if err != nil {

@@ -9,8 +9,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestMigrate moves a guest to and fro at each level of protection. It runs on, and has
-// afterwards what it had before; without protection nothing of it stays behind.
+// TestMigrate live-migrates a guest at the protection levels none, restart and resume. The guest
+// must lose no work and keep its protection level. An unprotected guest must leave no files on the
+// source.
 func TestMigrate(t *testing.T) {
 	b := newBench(t, "--protection", "none", "--disk", "size=16M,format=qcow2")
 	owner, other := b.A, b.B
@@ -21,7 +22,7 @@ func TestMigrate(t *testing.T) {
 			b.synced(owner)
 		}
 		began := time.Now()
-		m, err := other.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{}, func(api.Migration) error { return nil }) // asked of either node
+		m, err := other.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{}, func(api.Migration) error { return nil }) // either node accepts the request
 		b.must(err)
 		stint, err := b.recorder.WaitOn(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
@@ -36,7 +37,8 @@ func TestMigrate(t *testing.T) {
 	}
 }
 
-// settled says what is not yet as it should be after a move.
+// checkMigrated fails until the destination owns and runs the guest at the given protection level
+// and, for an unprotected guest, the source has removed its files.
 func (b *bench) settled(from, to *lab.Host, level string) error {
 	v, err := to.Show(b.t.Context())
 	if err != nil {
@@ -44,7 +46,7 @@ func (b *bench) settled(from, to *lab.Host, level string) error {
 	}
 	var left []string
 	for _, dir := range []string{"disks", "boot"} {
-		files, _ := filepath.Glob(filepath.Join(from.StateDir(), "guests", b.vm.UUID, dir, "*")) // the pattern is good
+		files, _ := filepath.Glob(filepath.Join(from.StateDir(), "guests", b.vm.UUID, dir, "*")) // the pattern is valid
 		left = append(left, files...)
 	}
 	switch {

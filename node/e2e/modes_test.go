@@ -14,7 +14,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// mode changes the third vote and waits until the guest lives under it.
+// setQuorumMode runs `vmctl ha mode` and waits until the new mode applies to the guest.
 func (b *bench) mode(leased bool, args ...string) {
 	b.t.Helper()
 	_, err := b.A.CLI(b.t.Context(), append([]string{"ha", "mode"}, args...)...)
@@ -22,7 +22,8 @@ func (b *bench) mode(leased bool, args ...string) {
 	b.lives(leased, args[0])
 }
 
-// lives waits until the guest lives under a mode.
+// waitForQuorumMode waits until both nodes report the mode, and the guest requires a lease exactly
+// if leased is true.
 func (b *bench) lives(leased bool, mode string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
@@ -39,7 +40,7 @@ func (b *bench) lives(leased bool, mode string) {
 	}))
 }
 
-// reconfigured restarts both agents; the guest runs on.
+// restartBothAgents restarts both agents to apply a new config. The guest keeps running.
 func (b *bench) reconfigured() {
 	b.t.Helper()
 	for _, h := range []*lab.Host{b.A, b.B} {
@@ -49,7 +50,7 @@ func (b *bench) reconfigured() {
 	b.synced(b.A)
 }
 
-// witnessed makes the witness the third vote again.
+// restoreWitness makes the witness the tiebreaker again.
 func (b *bench) witnessed() {
 	b.t.Helper()
 	if b.W.Off() {
@@ -59,8 +60,8 @@ func (b *bench) witnessed() {
 	b.lives(true, "witness")
 }
 
-// fenced gives both nodes fencing devices and makes them the third vote. There
-// is no witness any more.
+// enableFencing gives both nodes fencing devices, makes fencing the tiebreaker and powers off the
+// witness.
 func (b *bench) fenced() {
 	b.t.Helper()
 	b.must(b.Fences())
@@ -69,29 +70,29 @@ func (b *bench) fenced() {
 	b.must(b.W.PowerCut(b.t.Context()))
 }
 
-// shots are what the fencing device was asked.
+// fenceLog returns the requests that the fencing device has received.
 func (b *bench) shots() string {
 	data, err := os.ReadFile(b.ShotLog())
 	b.must(err)
 	return string(data)
 }
 
-// TestFence has no witness but a device that switches a host off.
+// TestFence checks a partition and a failover with a fencing device instead of a witness.
 func TestFence(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.fenced()
 	b.fenceCableCut()
-	b.alarm(b.A, "rpo-exceeded", false) // or a's next agent would not know for half a minute
+	b.alarm(b.A, "rpo-exceeded", false) // a's next agent would take half a minute to clear it
 	b.must(os.Remove(b.ShotLog()))
 	b.fenceTakeover()
-	b.swap() // b has the guest
+	b.swap() // b is now the owner
 	b.must(b.Configure())
 	b.reconfigured()
 	b.witnessed()
 }
 
-// fenceTakeover: b switches a off with a fence agent before it takes the guest over,
-// and a comes back as its standby.
+// testFencedFailover checks that b fences a before it takes over the guest, and that a returns as
+// the secondary.
 func (b *bench) fenceTakeover() {
 	t := b.t
 	for _, h := range []*lab.Host{b.A, b.B} {
@@ -102,7 +103,7 @@ func (b *bench) fenceTakeover() {
 		}
 	}
 	cut := time.Now()
-	b.must(b.A.Signal(syscall.SIGSTOP)) // its guest runs on, but nobody hears the agent
+	b.must(b.A.Signal(syscall.SIGSTOP)) // the guest keeps running, but the agent is unresponsive
 	stint := b.resumed(b.B, cut)
 	if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("a still has a QEMU, process %d", pid)
@@ -111,14 +112,14 @@ func (b *bench) fenceTakeover() {
 		t.Errorf("the device was asked:\n%s", shots)
 	}
 	t.Logf("the guest was back after %v", stint.First.Sub(cut).Round(time.Millisecond))
-	b.must(b.A.PowerCut(t.Context())) // what the lab itself must clean up
+	b.must(b.A.PowerCut(t.Context())) // cleans up the lab's own state of the host
 	b.must(b.A.PowerOn(t.Context()))
 	b.synced(b.B)
 }
 
-// fenceCableCut cuts the cable between the nodes: the owner shoots first, its guest
-// never stops, and the other one does not start it when it is back behind the cut
-// cable.
+// testFencedPartition partitions the nodes. The owner must win the fence race without interrupting
+// its guest. When the peer boots behind the partition, it must neither fence the owner nor start
+// the guest.
 func (b *bench) fenceCableCut() {
 	t := b.t
 	pid := b.A.QEMU(t.Context(), b.vm.UUID)
@@ -140,7 +141,7 @@ func (b *bench) fenceCableCut() {
 	b.must(b.B.PowerCut(t.Context()))
 	b.must(b.B.PowerOn(t.Context()))
 	b.alarm(b.B, "peer-lost", true)
-	time.Sleep(6 * time.Second) // its head start is over by now
+	time.Sleep(6 * time.Second) // longer than the fencing delay
 	if shots := b.shots(); strings.Contains(shots, "off "+b.A.Name) {
 		t.Errorf("b shot a without having heard it:\n%s", shots)
 	}
@@ -153,8 +154,8 @@ func (b *bench) fenceCableCut() {
 	b.synced(b.A)
 }
 
-// TestBias has no witness: b was chosen beforehand. It takes a's guest over, and
-// when it is b that is silent, a's guest freezes instead.
+// TestBias uses b as a fixed tiebreaker instead of a witness. A guest on a must fail over to b, but
+// if b fails, a guest on a must freeze.
 func TestBias(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.mode(true, "bias", "--bias", b.B.Name)

@@ -13,10 +13,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestRollingUpgrade has the hosts upgraded one after the other, to another QEMU and,
-// if VMCTL_RELEASED names an earlier vmctl, from that: the guest is protected in both
-// directions, and goes on on either host. VMCTL_NEWER_QEMU names the newer QEMU
-// (`make newer-qemu`).
+// TestRollingUpgrade upgrades one host to the QEMU named by VMCTL_NEWER_QEMU (`make newer-qemu`)
+// and, if VMCTL_RELEASED names an earlier vmctl, the hosts one by one from that version. The guest
+// must be protected and fail over in both directions.
 func TestRollingUpgrade(t *testing.T) {
 	newer, released, today := os.Getenv("VMCTL_NEWER_QEMU"), os.Getenv("VMCTL_RELEASED"), ""
 	if newer == "" {

@@ -17,15 +17,17 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestOpenAPI: what a pair answers is as `vmctl console openapi` describes it: to every call that only
-// looks, and to those of a guest's life. Events come as they happen.
+// TestOpenAPI checks a pair's responses against the document from `vmctl console openapi`, for
+// every GET route and for the calls of a guest's life cycle. It also checks that events are
+// streamed as they occur.
 func TestOpenAPI(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	document := openapitest.Load(t, []byte(b.cli(b.A, "console openapi")))
 	answered := map[string]bool{}
-	// open makes a call. next gives the values of its answer, each held against the document, and then nil.
+	// open sends a request. next returns each JSON value of the response after validating it
+	// against the document, and then nil.
 	open := func(on *lab.Host, call, vm, body string, status int) (next func() any) {
 		t.Helper()
 		method, target, _ := strings.Cut(call, " ")
@@ -51,7 +53,7 @@ func TestOpenAPI(t *testing.T) {
 		values := json.NewDecoder(answer.Body)
 		return func() (value any) {
 			t.Helper()
-			if media.Schema.Value.Type.Is("string") { // bytes
+			if media.Schema.Value.Type.Is("string") { // raw bytes, not JSON
 				return nil
 			}
 			err := values.Decode(&value)

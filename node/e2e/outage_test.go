@@ -12,16 +12,16 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestOutageOneByOne: witness and owner lose power, the peer a while later. With peer
-// and witness back the guest is taken over by itself, although its owner stays dead:
-// the replica was in sync and durable.
+// TestOutageOneByOne cuts the power of witness and owner, and later of the peer. When peer and
+// witness return, the guest must fail over automatically although the owner stays down, because the
+// replica was in sync and durable.
 func TestOutageOneByOne(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	b.must(b.W.PowerCut(t.Context()))
 	b.must(b.A.PowerCut(t.Context()))
 	b.notTaken()
 	b.wayOut(b.B, "continues as it was at")
-	time.Sleep(5 * time.Second) // the peer leaves a silent owner after that
+	time.Sleep(5 * time.Second) // the peer disconnects from a silent owner within this time
 	b.must(b.B.PowerCut(t.Context()))
 	b.must(b.B.PowerOn(t.Context()))
 	b.notTaken()
@@ -37,12 +37,11 @@ func TestOutageOneByOne(t *testing.T) {
 	}))
 }
 
-// TestOutageAtOnce: all three lose power in one moment, and the owner stays dead. What
-// it wrote last may be missing on the peer, so a person has to decide, with the command
-// that status prints.
+// TestOutageAtOnce cuts the power of all three hosts at once, and the owner stays down. The peer
+// may lack the latest writes, so an operator has to promote it with the command that status prints.
 func TestOutageAtOnce(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
-	for _, h := range []*lab.Host{b.B, b.A, b.W} { // b has no time to see that a is gone
+	for _, h := range []*lab.Host{b.B, b.A, b.W} { // b first, so that it cannot notice the loss of a
 		b.must(h.PowerCut(t.Context()))
 	}
 	b.must(b.B.PowerOn(t.Context()))
@@ -58,10 +57,11 @@ func TestOutageAtOnce(t *testing.T) {
 	b.bootedOn(b.B, typed)
 }
 
-// bootedOn sees the guest booted on a host that took it over, its disks sound.
+// expectBootedOn checks that the guest has failed over to a host by booting there, with intact
+// disks.
 func (b *bench) bootedOn(h *lab.Host, after time.Time) {
 	b.t.Helper()
-	const boot = 90 * time.Second // on a busy machine: it is emulated
+	const boot = 90 * time.Second // an emulated guest boots slowly on a busy machine
 	stint, err := b.recorder.WaitOn(b.t.Context(), h.Name, after, boot)
 	b.must(err)
 	proof, err := b.WaitAnswer(b.t.Context(), 10*time.Second)
@@ -74,8 +74,9 @@ func (b *bench) bootedOn(h *lab.Host, after time.Time) {
 	b.t.Logf("it runs %v after that", stint.First.Sub(after).Round(time.Millisecond))
 }
 
-// wayOut waits until a host's status and why say with which command a user can have the
-// guest run there, and at what cost. It has told so with the alarm, too.
+// waitForPromoteHint waits until `status` and `ha why` on a host show the command that promotes the
+// guest and mention its cost. It checks that the alarm names the same command, and returns the
+// command's arguments.
 func (b *bench) wayOut(h *lab.Host, cost string) (command []string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 10*time.Second, func() error {

@@ -16,15 +16,16 @@ import (
 
 var postcopyCuts = flag.Int("postcopy.cuts", 6, "how many moves TestPostcopyCut disturbs")
 
-// TestPostcopyCut breaks something at any moment of a move. The guest runs on one host
-// afterwards: as it was, or booted if that could not be.
+// TestPostcopyCut injects a fault at a random time during a post-copy migration. Afterwards the
+// guest must run on exactly one host, either with its memory or, where that is impossible,
+// rebooted.
 func TestPostcopyCut(t *testing.T) {
 	b := newBench(t, "--protection", "restart")
 	owner, other := b.A, b.B
 	ctx := t.Context()
 	kill := func(pid int) {
 		if pid != 0 {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended
+			_ = syscall.Kill(pid, syscall.SIGKILL) // the process may have exited
 		}
 	}
 	faults := []struct {

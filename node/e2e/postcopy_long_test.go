@@ -13,8 +13,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestPostcopyPaused: a guest that its user has paused stays so, and its screen shows what
-// it did.
+// TestPostcopyPaused checks that a guest paused by the user stays paused after a post-copy
+// migration, with the same screen content.
 func TestPostcopyPaused(t *testing.T) {
 	b := newBench(t, "--protection", "restart", "--display", "vnc")
 	_, err := b.A.CLI(t.Context(), "vm", "pause", lab.GuestName)
@@ -39,7 +39,8 @@ func TestPostcopyPaused(t *testing.T) {
 	}
 }
 
-// halfway has the guest run on b with most of its memory on a, over a slow link.
+// startSlowPostcopy starts a post-copy migration over a throttled link. It returns when the guest
+// runs on B with most of its memory still on A.
 func (b *bench) halfway() (moved chan error) {
 	b.t.Helper()
 	ctx := b.t.Context()
@@ -63,7 +64,8 @@ func (b *bench) halfway() (moved chan error) {
 	return moved
 }
 
-// arrives waits until b has all of the guest's memory, and sees that it is that guest.
+// finishPostcopy removes the throttle, waits until B has all of the guest's memory, and checks that
+// the guest has not rebooted.
 func (b *bench) arrives() {
 	b.t.Helper()
 	b.must(b.A.Fast(b.t.Context()))
@@ -83,8 +85,8 @@ func (b *bench) arrives() {
 	b.event(b.B, "memory-arrived")
 }
 
-// interrupted breaks something that does not hold the guest's memory: the guest waits, and
-// then goes on with all that it had.
+// interruptPostcopy injects a fault that does not destroy guest memory, checks that the guest
+// continues intact, and returns the migration's result.
 func interrupted(t *testing.T, fault func(*bench)) (moved error) {
 	b := newBench(t, "--protection", "restart")
 	outcome := b.halfway()
@@ -118,7 +120,8 @@ func TestPostcopyWithoutItsDestinationsAgent(t *testing.T) {
 	}
 }
 
-// lost breaks what holds the guest's memory: the guest boots where it is.
+// losePostcopyMemory injects a fault that destroys guest memory, and checks that the guest reboots
+// on the destination.
 func lost(t *testing.T, fault func(*bench)) *bench {
 	b := newBench(t, "--protection", "restart")
 	moved := b.halfway()
@@ -147,7 +150,8 @@ func TestPostcopyLosesItsQEMU(t *testing.T) {
 	lost(t, func(b *bench) { b.must(syscall.Kill(b.B.QEMU(t.Context(), b.vm.UUID), syscall.SIGKILL)) })
 }
 
-// TestPostcopyThatFails: a guest that cannot leave runs on where it is.
+// TestPostcopyFailsToStart checks that a guest keeps running on the source if the destination has
+// no memory for it.
 func TestPostcopyThatFails(t *testing.T) {
 	b := lastBench(t, &kind{prepare: changeable, flags: []string{"--protection", "restart"}})
 	b.must(b.B.FillRAM())

@@ -11,10 +11,11 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestPostcopy moves a guest to and fro before its memory, at each level of protection.
-// It runs on with what it had, and nothing of its memory stays behind.
+// TestPostcopy migrates a guest by post-copy at the protection levels none, restart and resume. The
+// guest must lose no work, and none of its memory may remain on the source.
 func TestPostcopy(t *testing.T) {
-	// On a tmpfs with huge pages, a page that QEMU places must not bring zeroes beside it.
+	// On a tmpfs with huge pages, placing one page must not make its neighbours appear as zero
+	// pages.
 	b := lastBench(t, &kind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error { return l.HugeRAM(1 << 30) }})
 	owner, other := b.A, b.B
 	for _, level := range []string{"none", "restart", "resume"} {
@@ -43,8 +44,9 @@ func TestPostcopy(t *testing.T) {
 	}
 }
 
-// shelved is the memory of guests that a host has given away.
+// postcopySourceFiles returns the RAM files that a host retains for guests it has migrated by
+// post-copy.
 func shelved(h *lab.Host) []string {
-	left, _ := filepath.Glob(filepath.Join(h.RAMDir(), "*-*.*-*")) // the pattern is good
+	left, _ := filepath.Glob(filepath.Join(h.RAMDir(), "*-*.*-*")) // the pattern is valid
 	return left
 }

@@ -12,9 +12,9 @@ import (
 	"vmctl/node/api"
 )
 
-// TestMovesShareRoom: of two guests that are moved at once to a host with room for one, one
-// moves, and the other stays as it is. Nobody else gets the room either, before the first is
-// there.
+// TestMigrationsReserveSpace migrates two guests at once to a host with disk space for one. One
+// guest must migrate and the other must stay untouched. The reserved space must not go to a new
+// guest while the migration runs.
 func TestMovesShareRoom(t *testing.T) {
 	b := lastBench(t, &kind{prepare: changeable, flags: []string{"--protection", "none"}})
 	const data, room = 48 << 20, 72 << 20
@@ -24,7 +24,7 @@ func TestMovesShareRoom(t *testing.T) {
 	info, err := os.Stat(ballast)
 	b.must(err)
 	b.must(os.Truncate(ballast, info.Size()-room))
-	b.must(b.B.Slow(t.Context(), 60e6)) // the copy takes some seconds
+	b.must(b.B.Slow(t.Context(), 60e6)) // the copy takes a few seconds
 	type outcome struct {
 		name string
 		err  error
@@ -49,6 +49,6 @@ func TestMovesShareRoom(t *testing.T) {
 		t.Errorf("%s is on %s, %s on %s", goes.name, there.Name, stays.name, here.Name)
 	}
 	b.must(b.B.Free())
-	_, err = b.A.CLI(t.Context(), "migrate", stays.name) // nothing is promised any more
+	_, err = b.A.CLI(t.Context(), "migrate", stays.name) // the reservation has been released
 	b.must(err)
 }

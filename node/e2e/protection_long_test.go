@@ -15,8 +15,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestPeerSilent stops the peer's agent without closing anything: the guest's
-// writes go on after the bound, the replica is outdated, and made whole when
+// TestPeerSilent stops the peer's agent without closing its connections. After the timeout the
+// replica must be outdated and the guest's writes must continue. The replica must be resynced when
 // the peer is back.
 func TestPeerSilent(t *testing.T) {
 	b := sharedBench(t, resumed)
@@ -30,7 +30,7 @@ func TestPeerSilent(t *testing.T) {
 	})
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		// Each step of the guest's work waits for its disk.
+		// Each step of the guest's work waits for a disk write.
 		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+3*lab.Rate {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
@@ -42,8 +42,8 @@ func TestPeerSilent(t *testing.T) {
 	b.resumed(b.B, cut)
 }
 
-// TestOutdatedIsNotPromoted cuts the replication and later the owner's power:
-// the peer's replica lacks acknowledged writes and is left alone.
+// TestOutdatedIsNotPromoted cuts replication and later the owner's power. The peer's replica lacks
+// acknowledged writes and must not be promoted.
 func TestOutdatedIsNotPromoted(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.must(b.Cut(t.Context(), b.A, b.B))
@@ -66,16 +66,16 @@ func TestOutdatedIsNotPromoted(t *testing.T) {
 	b.synced(b.A)
 }
 
-// staysStopped cuts the owner's power when its guest is stopped: the peer does not
-// revive what its user switched off.
+// expectStaysStopped cuts the power of a stopped guest's owner, and checks that the peer does not
+// start the guest.
 func (b *bench) staysStopped() {
 	b.t.Helper()
 	b.powerCut(b.A)
 	b.notTaken()
 }
 
-// TestPausedStaysPaused takes over a guest that its user had paused. His last word
-// holds, also when the last checkpoint is older than that.
+// TestPausedStaysPaused checks that the user's last pause or unpause command survives a failover,
+// even if the last checkpoint predates the command.
 func TestPausedStaysPaused(t *testing.T) {
 	b := sharedBench(t, resumed)
 	pause := func(on *lab.Host, verb string) time.Time {
@@ -84,11 +84,11 @@ func TestPausedStaysPaused(t *testing.T) {
 		return time.Now()
 	}
 	b.pausedSince(b.A, pause(b.A, "pause"))
-	b.killAgent(b.A) // whose guard does not let it go on either
+	b.killAgent(b.A) // the guard must not unpause the guest either
 	b.must(b.A.StartAgent(t.Context()))
 	b.pausedSince(b.A, time.Now())
 	b.heardOut(b.A)
-	pause(b.A, "unpause") // the last checkpoint is of a guest that is paused
+	pause(b.A, "unpause") // the last checkpoint is of a paused guest
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
 	b.resumed(b.B, cut)
@@ -97,7 +97,7 @@ func TestPausedStaysPaused(t *testing.T) {
 	b.must(b.A.PowerOn(t.Context()))
 	b.synced(b.B)
 	b.heardOut(b.B)
-	pause(b.B, "pause") // the last checkpoint is of one that runs
+	pause(b.B, "pause") // the last checkpoint is of a running guest
 	b.must(b.B.PowerCut(t.Context()))
 	_, err := b.A.WaitState(t.Context(), 30*time.Second, func(v api.VM) error {
 		if v.Owner != b.A.Name || v.State != "paused" {
@@ -109,8 +109,8 @@ func TestPausedStaysPaused(t *testing.T) {
 	b.resumed(b.A, pause(b.A, "unpause"))
 }
 
-// TestPromoteByHand has no witness: nothing is promoted by itself, and by hand
-// only with the operator's word that the peer is off.
+// TestManualPromotion checks that without a witness there is no automatic failover, and that a
+// manual promotion requires --confirm-peer-off.
 func TestPromoteByHand(t *testing.T) {
 	b := sharedBench(t, resumed)
 	_, err := b.A.CLI(t.Context(), "witness", "remove")
@@ -138,9 +138,9 @@ func TestPromoteByHand(t *testing.T) {
 	b.witnessed()
 }
 
-// TestHandedToAStoppedGuard stops the guard while the guest is to be handed over: it
-// stays, and is protected as before when the guard goes on, which then begins the
-// pause that nobody waits for any more.
+// TestSwitchoverWithStoppedGuard stops the guard before a switchover. The guest must stay on its
+// owner. It must be protected as before once the guard continues and handles the abandoned pause
+// request.
 func TestHandedToAStoppedGuard(t *testing.T) {
 	b := sharedBench(t, resumed)
 	v := b.synced(b.A)
@@ -159,9 +159,9 @@ func TestHandedToAStoppedGuard(t *testing.T) {
 	}
 }
 
-// TestReplicaOutlivesQEMU: a guest that shuts down leaves its replica as it is,
-// even when the guard is late to say that QEMU has ended: without this, a guest
-// that is handed over by a shutdown stays where it is.
+// TestReplicaOutlivesQEMU checks that a guest shutdown leaves the replica in sync, even if the
+// guard is late to report that QEMU has exited. Otherwise a switchover by shutdown would leave the
+// guest on its old owner.
 func TestReplicaOutlivesQEMU(t *testing.T) {
 	b := lastBench(t, restarted)
 	guard, err := lab.Parent(b.A.QEMU(t.Context(), b.vm.UUID))
@@ -178,8 +178,8 @@ func TestReplicaOutlivesQEMU(t *testing.T) {
 	}))
 }
 
-// TestMaintenanceOfRestart moves a guest whose disks only are protected: it keeps its
-// memory all the same, and every record that it wrote.
+// TestMaintenanceAtRestartLevel checks that draining preserves the memory and all disk records of a
+// guest whose protection covers only its disks.
 func TestMaintenanceOfRestart(t *testing.T) {
 	b := sharedBench(t, restarted)
 	b.synced(b.A)

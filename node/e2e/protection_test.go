@@ -9,8 +9,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestRestartLevel protects the disks only, two of them, one qcow2: after the
-// power cut the guest boots on the peer and finds every record that it wrote.
+// TestRestartLevel protects only the guest's two disks, one of them qcow2. After a power cut the
+// guest must boot on the peer and find every record that it wrote.
 func TestRestartLevel(t *testing.T) {
 	b := newBench(t, "--protection", "restart", "--disk", "size=16M,format=qcow2")
 	time.Sleep(2 * time.Second)
@@ -31,8 +31,8 @@ func TestRestartLevel(t *testing.T) {
 	b.synced(b.B)
 }
 
-// TestMaintenance gives the guest away and back: its memory comes along, and
-// nobody mistakes it for a failure.
+// TestMaintenance switches the guest over and back. The guest must lose no work, and a node in
+// maintenance must refuse new guests.
 func TestMaintenance(t *testing.T) {
 	b := sharedBench(t, resumed)
 	for round, pair := range [][2]*lab.Host{{b.A, b.B}, {b.B, b.A}} {
@@ -63,8 +63,8 @@ func TestMaintenance(t *testing.T) {
 	}
 }
 
-// wentOn checks that the disks which a handover has left behind became the replica
-// as they were: nothing of them is kept a second time, and little is sent.
+// expectPartialResync checks that the disks left behind by a switchover became the replica: no
+// diverged disks are retained, and the resync is partial.
 func (b *bench) wentOn(from, to *lab.Host, since time.Time) {
 	b.t.Helper()
 	events := func(h *lab.Host, kind string) (said string) {

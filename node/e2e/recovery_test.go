@@ -12,9 +12,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestRecoveryInOrderAndHome cuts the power of a host with three guests: the
-// other one resumes them in the order that their user wants. When the first is
-// back, the guest with failback goes home without losing a step of its work.
+// TestRecoveryOrderAndFailback cuts the power of a host with three guests, which the peer must
+// resume in the configured order. When the host returns, the guest with failback enabled must
+// return to it without losing any work.
 func TestRecoveryInOrderAndHome(t *testing.T) {
 	b := sharedBench(t, resumed)
 	ctx := t.Context()
@@ -85,7 +85,7 @@ func TestRecoveryInOrderAndHome(t *testing.T) {
 	}
 }
 
-// eventOrder lists the guests of a host's events of a kind, oldest first.
+// eventOrder returns the guest names in a host's events of one kind, oldest first.
 func (b *bench) eventOrder(h *lab.Host, kind string) (names []string) {
 	b.t.Helper()
 	err := h.API().Events(b.t.Context(), api.EventFilter{Since: b.began}, func(e api.Event) error {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestPackageRemoved removes the package on the guest's host: the guest goes on on the
-// other one, with all its work.
+// TestPackageRemoved checks that removing the package from the owner first switches the guest over
+// to the peer.
 func TestPackageRemoved(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.synced(b.A)

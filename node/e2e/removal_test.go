@@ -9,7 +9,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// remove runs what the package runs on a host before it is removed.
+// runPrerm runs the Debian package's prerm script for a host and returns its output.
 func (b *bench) remove(h *lab.Host) string {
 	b.t.Helper()
 	bin := b.t.TempDir()
@@ -27,7 +27,7 @@ func (b *bench) remove(h *lab.Host) string {
 		script = filepath.Join(bin, "prerm")
 		b.must(os.WriteFile(script, text, 0o600))
 	}
-	// Its own processes are all that it sees: here are those of other hosts, too.
+	// A PID namespace hides the processes of the other hosts from the script.
 	cmd := exec.CommandContext(b.t.Context(), "unshare", "--fork", "--pid", "--mount-proc", "sh", script, "remove")
 	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
 	out, err := cmd.CombinedOutput()

@@ -21,7 +21,7 @@ import (
 
 var replicaBackupRandom = seedtest.New()
 
-// knows waits until a host knows of so many places for backups.
+// waitForTargets waits until a host knows the given number of backup targets.
 func (b *bench) knows(on *lab.Host, places int) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 30*time.Second, func() error {
@@ -32,9 +32,9 @@ func (b *bench) knows(on *lab.Host, places int) {
 	}))
 }
 
-// TestBackupOfTheReplica backs a protected guest up by the host that has its replica: the guest's
-// own host takes nothing of it, and the guest goes back to it. Where the other host cannot reach the
-// place the copy goes through the owner, and without the other host the guest itself is read.
+// TestBackupOfTheReplica checks that the peer backs up a protected guest from its replica, without
+// a snapshot on the owner, and that the backup restores. If the peer cannot reach the target, the
+// data goes through the owner. If the peer is down, the owner backs up the guest itself.
 func TestBackupOfTheReplica(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	place := filepath.Join(t.TempDir(), "nas")
@@ -89,7 +89,8 @@ func TestBackupOfTheReplica(t *testing.T) {
 	b.must(b.B.PowerOn(t.Context()))
 }
 
-// onlyFromA adds a bucket, cloud, that no other host than a reaches: it is on its loopback.
+// addOwnerOnlyTarget adds the S3 target "cloud" on A's loopback interface, which no other host can
+// reach.
 func (b *bench) onlyFromA() {
 	b.t.Helper()
 	var listener net.Listener
@@ -109,8 +110,8 @@ func (b *bench) onlyFromA() {
 	b.knows(b.B, 2)
 }
 
-// TestOwnerDiesInABackup cuts the power of the guest's host while the other one reads the replica:
-// the guest goes on there as ever, and is backed up again.
+// TestOwnerDiesInABackup cuts the owner's power while the peer is backing up the replica. The guest
+// must fail over as usual, and a new backup must succeed.
 func TestOwnerDiesInABackup(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())
@@ -122,7 +123,7 @@ func TestOwnerDiesInABackup(t *testing.T) {
 		said <- err
 	}()
 	b.must(lab.Eventually(t.Context(), time.Minute, func() error {
-		if packs, err := filepath.Glob(filepath.Join(b.B.StateDir(), "snapshots", "work", "*")); err != nil || len(packs) < 2 { // one keeps room
+		if packs, err := filepath.Glob(filepath.Join(b.B.StateDir(), "snapshots", "work", "*")); err != nil || len(packs) < 2 { // one file only reserves space
 			return api.Errorf(api.Failed, "nobody writes a snapshot: %v", err)
 		}
 		return nil
@@ -138,8 +139,8 @@ func TestOwnerDiesInABackup(t *testing.T) {
 	b.must(b.A.PowerOn(t.Context()))
 }
 
-// TestReplicaBackupsAtRandom backs a guest up by its replica again and again, each time only what has
-// changed, and has it go back to any of them: memory and disks are those of that moment.
+// TestReplicaBackupsAtRandom takes incremental backups from the replica and restores random ones.
+// Memory and disks must match the time of each backup.
 func TestReplicaBackupsAtRandom(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())

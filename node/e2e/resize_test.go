@@ -13,10 +13,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestDisksGrow makes the disks of a protected guest larger while it runs, a raw
-// and a qcow2 one. It sees them, goes on writing, and has its file system take the new
-// room. Its replica does not count until it is as large and everything was compared;
-// then the guest goes on on the peer, with the larger disks.
+// TestDisksGrow grows a raw and a qcow2 disk of a running, protected guest. The guest must see the
+// new sizes, keep writing and be able to grow its file system. The replica must be outdated until
+// it has been resized and resynced. The guest must then fail over with the larger disks.
 func TestDisksGrow(t *testing.T) {
 	b := newBench(t, "--protection", "resume", "--disk", "32M,format=qcow2")
 	pid := b.A.QEMU(t.Context(), b.vm.UUID)
@@ -25,7 +24,7 @@ func TestDisksGrow(t *testing.T) {
 		_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", bytes)
 		b.must(err)
 	}
-	rate("4M") // half a minute, which the test may take to look
+	rate("4M") // the resync takes half a minute, long enough to observe
 	began := time.Now()
 	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "96M")
 	b.must(err)
@@ -35,7 +34,7 @@ func TestDisksGrow(t *testing.T) {
 	if v.Replica == nil || v.Replica.State == "synced" || !strings.Contains(v.Replica.Reason, "disk0 is made larger") {
 		t.Errorf("right after it: %+v", v.Replica)
 	}
-	// The standby passes the request on, also in the middle of the resync.
+	// The peer forwards the request, even during the resync.
 	_, err = b.B.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk1", "+16M")
 	b.must(err)
 	rate("1G")
@@ -72,12 +71,12 @@ func TestDisksGrow(t *testing.T) {
 	b.sees(96<<20, 48<<20)
 }
 
-// TestOwnerDiesWhileDisksGrow cuts the owner's power right after a disk has grown:
-// the peer's copy does not count, so nobody takes the guest over. With the power it
-// comes back on its owner, with the larger disk, and is protected again.
+// TestOwnerDiesWhileDisksGrow cuts the owner's power right after a resize. The replica is outdated,
+// so there must be no failover. When power returns, the guest must boot on its owner with the
+// larger disk and become protected again.
 func TestOwnerDiesWhileDisksGrow(t *testing.T) {
 	b := sharedBench(t, restarted)
-	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M") // a minute and a half
+	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M") // the resync takes a minute and a half
 	b.must(err)
 	_, err = b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+32M")
 	b.must(err)
@@ -95,7 +94,7 @@ func TestOwnerDiesWhileDisksGrow(t *testing.T) {
 	t.Logf("the guest's disks on a: %s", found)
 }
 
-// sees waits until the guest's kernel sees disks of these sizes.
+// waitForDiskSizes waits until the guest's kernel sees disks of these sizes.
 func (b *bench) sees(sizes ...int64) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
@@ -112,7 +111,7 @@ func (b *bench) sees(sizes ...int64) {
 	}))
 }
 
-// refused asks for what must not be done.
+// expectResizeRefused checks that a resize fails with the given message.
 func (b *bench) refused(what, say, disk, size string) {
 	b.t.Helper()
 	_, err := b.A.CLI(b.t.Context(), "vm", "disk", "resize", lab.GuestName, disk, size)
@@ -121,9 +120,9 @@ func (b *bench) refused(what, say, disk, size string) {
 	}
 }
 
-// TestDisksGrowInBadTimes makes a disk larger while the way to the peer is cut, and
-// has the agent killed in the middle of it: each time the guest runs on, and in the
-// end guest, spec and replica have disks of one size, and are equal.
+// TestDisksGrowAmidFaults grows a disk during a partition, and kills the agent during further
+// resizes. The guest must keep running. In the end guest, spec and replica must agree on the size,
+// and the replica must be equal.
 func TestDisksGrowInBadTimes(t *testing.T) {
 	b := sharedBench(t, resumed)
 	pid := b.A.QEMU(t.Context(), b.vm.UUID)
@@ -138,7 +137,7 @@ func TestDisksGrowInBadTimes(t *testing.T) {
 	size := int64(80 << 20)
 	for what, killed := range map[string]func() bool{
 		"at once": func() bool { return true },
-		// Before the spec says so, and before the guest is protected again.
+		// Before the spec is updated and before the guest is protected again.
 		"when it has grown": func() bool {
 			info, err := os.Stat(image)
 			return err == nil && info.Size() > size
@@ -168,8 +167,9 @@ func TestDisksGrowInBadTimes(t *testing.T) {
 	}
 }
 
-// oneSize waits for a replica that counts, and looks whether all say the same of the
-// disk's size; 0: whatever that is.
+// expectConsistentSize waits for the replica to be in sync, and checks that guest, spec and both
+// hosts agree on the disk's size. A size of 0 accepts the size that the guest sees. It returns the
+// size.
 func (b *bench) oneSize(what string, size int64) int64 {
 	b.t.Helper()
 	v := b.synced(b.A)
@@ -186,7 +186,7 @@ func (b *bench) oneSize(what string, size int64) int64 {
 			b.t.Errorf("%s: on %s the disk has %d bytes, not %d", what, h.Name, info.Size(), size)
 		}
 	}
-	// The first size of all is the image's, which the spec leaves out.
+	// The spec omits the initial size, which comes from the image.
 	if said := fmt.Sprintf("%dMiB", size>>20); size != 64<<20 && !strings.Contains(fmt.Sprint(v.Spec), said) {
 		b.t.Errorf("%s: the guest sees %d bytes, the spec is %v", what, size, v.Spec)
 	}

@@ -11,15 +11,16 @@ import (
 	"vmctl/vm"
 )
 
-// TestAgentAwayTooLong keeps the owner's agent away until QEMU has given up on it:
-// the guest's writes have gone past the mirrors, and QEMU's dirty bitmap has them.
+// TestAgentDownBeyondReconnectDelay keeps the owner's agent down until QEMU stops waiting for it.
+// The guest's writes then bypass the mirrors, but QEMU's dirty bitmap records them, so the resync
+// must still be partial.
 func TestAgentAwayTooLong(t *testing.T) {
 	b := sharedBench(t, resumed)
 	pid := b.A.QEMU(t.Context(), b.vm.UUID)
 	b.must(b.Cut(t.Context(), b.A, b.B))
 	b.writesAlone(0)
 	b.killAgent(b.A)
-	time.Sleep((vm.ReconnectDelay+vm.IntentDelay)*time.Second + 3*time.Second) // the absence is the subject
+	time.Sleep((vm.ReconnectDelay+vm.IntentDelay)*time.Second + 3*time.Second) // the length of the outage is what is tested
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(b.Heal(t.Context()))
 	if v := b.resynced("after QEMU's reconnect delay", api.ResyncPartial); v.PID != pid {

@@ -15,9 +15,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestPartialResync cuts the way to the peer while the guest writes: when it is
-// back only what was written is sent, also if the owner's agent was killed
-// meanwhile. After a power cut of the owner the hot set is compared too.
+// TestPartialResync partitions the nodes while the guest writes. The resync must send only the
+// written blocks, even if the owner's agent was killed meanwhile. After a power cut of the owner,
+// the extents in the activity log are compared too.
 func TestPartialResync(t *testing.T) {
 	b := sharedBench(t, resumed)
 	pid := b.A.QEMU(t.Context(), b.vm.UUID)
@@ -36,7 +36,7 @@ func TestPartialResync(t *testing.T) {
 		t.Errorf("QEMU is process %d, it was %d", v.PID, pid)
 	}
 
-	b.killAgent(b.A) // in sync: nothing has to be compared
+	b.killAgent(b.A) // in sync, so nothing needs comparing
 	b.must(b.A.StartAgent(t.Context()))
 	b.resynced("after a kill in sync", api.ResyncPartial)
 
@@ -49,9 +49,9 @@ func TestPartialResync(t *testing.T) {
 	b.bounded(b.B)
 }
 
-// bounded looks at what a replica takes on its host after all that: one image of
-// memory, one delta on its way and what the last one replaced, a few undo segments, no
-// more than the disks once for each of three.
+// expectBoundedReplica checks the space that a replica uses: one RAM image, at most one incoming
+// delta and one memory undo file, and at most four disk undo segments totalling no more than three
+// times the disk size.
 func (b *bench) bounded(h *lab.Host) {
 	b.t.Helper()
 	ram, err := filepath.Glob(filepath.Join(h.RAMDir(), b.vm.UUID+"-*"))
@@ -60,7 +60,7 @@ func (b *bench) bounded(h *lab.Host) {
 	b.must(err)
 	var used int64
 	for _, path := range segments {
-		if info, err := os.Stat(path); err == nil { // else it was dropped since
+		if info, err := os.Stat(path); err == nil { // otherwise the segment was just deleted
 			used += info.Size()
 		}
 	}
@@ -74,8 +74,8 @@ func (b *bench) bounded(h *lab.Host) {
 	}
 }
 
-// writesAlone waits until the guest has written more to its disks than its replica
-// has, and for a while goes on.
+// waitForUnreplicatedWrites waits until the replica is outdated by more than minDirty bytes and the
+// guest has worked for two more seconds. It returns the number of dirty bytes.
 func (b *bench) writesAlone(more int64) (dirty int64) {
 	b.t.Helper()
 	v, err := b.A.WaitState(b.t.Context(), 30*time.Second, func(v api.VM) error {
@@ -90,7 +90,7 @@ func (b *bench) writesAlone(more int64) (dirty int64) {
 	b.must(err)
 	before, _, _ := b.recorder.Last()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
-		// Each step of the guest's work waits for its disk.
+		// Each step of the guest's work waits for a disk write.
 		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+2*lab.Rate {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
@@ -99,7 +99,8 @@ func (b *bench) writesAlone(more int64) (dirty int64) {
 	return v.Replica.Resync.DirtyBytes
 }
 
-// resynced waits for a replica that counts, and looks how it came about.
+// expectResync waits for the replica to be in sync, checks the kind and size of the resync, and
+// verifies the replica.
 func (b *bench) resynced(what, kind string) api.VM {
 	b.t.Helper()
 	v := b.synced(b.A)

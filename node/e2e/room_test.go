@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// TestTooLittleMemory: an owner that can spare no memory protects its guest all the same, and a
-// new agent needs no room for a second image on the peer.
+// TestTooLittleMemory checks that an owner without spare memory still protects its guest, and that
+// an agent restart needs no space for a second RAM image on the peer.
 func TestTooLittleMemory(t *testing.T) {
 	b := lastBench(t, resumed)
 	b.must(b.A.ConfigureMore(fmt.Sprintf("memory-reserve: %dM\n", memoryHere(t))))
@@ -20,16 +20,16 @@ func TestTooLittleMemory(t *testing.T) {
 	b.takenOver()
 }
 
-// TestFullMemoryDoesNotCostTheCheckpoint has a standby take over while there is no room
-// for another page of memory: a QEMU that writes to one dies. It waits for room, and goes
-// on from the last checkpoint.
+// TestFullMemoryDoesNotCostTheCheckpoint fails over while the peer's RAM directory is full, so that
+// a QEMU would die on writing to a new page. The failover must wait for free space and then resume
+// from the last checkpoint.
 func TestFullMemoryDoesNotCostTheCheckpoint(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.synced(b.A)
 	killed := b.killAgent(b.A)
 	b.must(b.B.FillRAM())
 	b.recorded(b.B, "recovery-starts")
-	time.Sleep(3 * time.Second) // it is tried again and again
+	time.Sleep(3 * time.Second) // the agent keeps retrying meanwhile
 	b.must(b.B.Free())
 	b.resumed(b.B, killed)
 	b.must(b.A.StartAgent(t.Context()))

@@ -19,8 +19,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// BenchmarkScrape: what it costs a host with 50 guests, each with a disk and a card, to be asked for
-// its metrics. At a scrape every 5 s that must stay below 1 % of a core.
+// BenchmarkScrape measures the CPU cost of scraping metrics from a host with 50 guests, each with a
+// disk and a NIC. With a scrape every 5 s, the cost must stay below 1 % of a core.
 func BenchmarkScrape(b *testing.B) {
 	const guests, every, rest = 50, 5 * time.Second, time.Second / 2
 	ctx, must := b.Context(), func(err error) {
@@ -51,19 +51,19 @@ func BenchmarkScrape(b *testing.B) {
 	processes, err := l.A.Processes(ctx)
 	must(err)
 	var agent, all time.Duration
-	// count adds the processor time of the host so far, or takes it off.
+	// count adds the host's CPU time so far, multiplied by sign, to the totals.
 	count := func(sign time.Duration) {
 		for _, p := range processes {
 			var t unix.Timespec
-			_ = unix.ClockGettime(int32(^p.PID<<3|2), &t) // its own clock
+			_ = unix.ClockGettime(int32(^p.PID<<3|2), &t) // the process's CPU clock
 			if all += sign * time.Duration(t.Nano()); p.PID == l.A.Agent().Pid {
 				agent += sign * time.Duration(t.Nano())
 			}
 		}
 	}
-	time.Sleep(5 * time.Second) // the last guests boot
+	time.Sleep(5 * time.Second) // lets the last guests boot
 	scrape()
-	for b.Loop() { // a time with a scrape, less as long a one without
+	for b.Loop() { // a period with a scrape, minus an equal period without
 		count(-1)
 		began := time.Now()
 		scrape()
@@ -71,7 +71,7 @@ func BenchmarkScrape(b *testing.B) {
 		count(2)
 		time.Sleep(time.Since(began))
 		count(-1)
-		time.Sleep(every - time.Since(began)) // what QEMU has said is good for a while
+		time.Sleep(every - time.Since(began)) // lets the cached QEMU statistics expire
 	}
 	percent := func(d time.Duration) float64 { return 100 * float64(d) / float64(b.N) / float64(every) }
 	b.ReportMetric(0, "ns/op")

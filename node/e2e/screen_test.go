@@ -13,7 +13,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// screen is what the guest's screen shows on a host, to a VNC viewer.
+// screen captures the guest's screen on a host over VNC.
 func (b *bench) screen(on *lab.Host) lab.Screen {
 	b.t.Helper()
 	v, err := on.Show(b.t.Context())
@@ -23,8 +23,8 @@ func (b *bench) screen(on *lab.Host) lab.Screen {
 	return s
 }
 
-// pauseOn pauses the guest and waits until its last two checkpoints are of that; the
-// screen shows the kernel's words.
+// pauseAndCapture pauses the guest, waits until its last two checkpoints are of the paused state,
+// and returns its screen, which must not be blank.
 func (b *bench) pauseOn(on *lab.Host) lab.Screen {
 	b.t.Helper()
 	_, err := on.CLI(b.t.Context(), "vm", "pause", lab.GuestName)
@@ -37,8 +37,8 @@ func (b *bench) pauseOn(on *lab.Host) lab.Screen {
 	return s
 }
 
-// wakeOn checks that the guest is paused on a host, how it got there, and that its
-// screen, drawn anew for this viewer, is the earlier one; then it goes on.
+// expectPausedAndUnpause checks that the guest is paused on a host, that its guest-resumed event
+// contains how, and that its screen equals before. It then unpauses the guest.
 func (b *bench) wakeOn(on *lab.Host, how string, before lab.Screen) {
 	b.t.Helper()
 	_, err := on.WaitState(b.t.Context(), 30*time.Second, func(v api.VM) error {
@@ -58,14 +58,15 @@ func (b *bench) wakeOn(on *lab.Host, how string, before lab.Screen) {
 	b.resumed(on, going)
 }
 
-// sameScreen compares the screen, drawn anew for this viewer, with an earlier one.
+// expectSameScreen compares the screen, freshly rendered for a new viewer, with an earlier one.
 func (b *bench) sameScreen(on *lab.Host, before lab.Screen) {
 	b.t.Helper()
 	now := b.screen(on)
 	if now.Width != before.Width || now.Height != before.Height {
 		b.t.Fatalf("on %s the screen is %dx%d, it was %dx%d", on.Name, now.Width, now.Height, before.Width, before.Height)
 	}
-	// A VGA's cursor blinks by the clock of who draws it: one character may differ.
+	// The VGA cursor blinks by the clock of the QEMU that renders it, so one character cell may
+	// differ.
 	cells := map[[2]int]int{}
 	for at := 0; at < len(now.Pixels); at += 4 {
 		if !bytes.Equal(now.Pixels[at:at+4], before.Pixels[at:at+4]) {
@@ -79,10 +80,9 @@ func (b *bench) sameScreen(on *lab.Host, before lab.Screen) {
 	b.t.Logf("the screen on %s: %dx%d, %d colours, the cursor's pixels that differ: %v", on.Name, now.Width, now.Height, now.Colours(), cells)
 }
 
-// TestScreenSurvives gives a protected guest more memory and a screen while it is
-// off: its replica, which is open on the peer all the time, takes them. Then it is
-// taken over three times, paused, so that nothing moves on its screen: in its standby;
-// in a QEMU started for it; and from the checkpoint before the last.
+// TestScreenSurvives adds memory and a display to a stopped, protected guest, which the replica
+// must accept while it stays open. The paused guest then fails over three times with its screen
+// unchanged: into its standby, into a newly started QEMU, and from the second-to-last checkpoint.
 func TestScreenSurvives(t *testing.T) {
 	b := lastBench(t, resumed)
 	b.hardwareGrows()
@@ -110,7 +110,7 @@ func TestScreenSurvives(t *testing.T) {
 	b.wakeOn(b.B, "the one before the last", before)
 }
 
-// hardwareGrows starts the guest anew with more memory and a screen.
+// restartWithDisplay restarts the guest with more memory and a display.
 func (b *bench) hardwareGrows() {
 	b.t.Helper()
 	ctx := b.t.Context()
@@ -128,7 +128,8 @@ func (b *bench) hardwareGrows() {
 	b.must(err)
 }
 
-// pausedSince waits for a checkpoint of the paused guest, in a replica that counts.
+// waitForPausedCheckpoint waits until the guest is paused and its replica is in sync with a
+// checkpoint newer than since.
 func (b *bench) pausedSince(on *lab.Host, since time.Time) {
 	b.t.Helper()
 	_, err := on.WaitState(b.t.Context(), 20*time.Second, func(v api.VM) error {

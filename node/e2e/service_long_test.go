@@ -17,9 +17,9 @@ import (
 	"vmctl/packaging/testguest"
 )
 
-// recorded waits for an event of a host since the test began. Who hears of events does
-// not hear of the same plain one twice within half a minute, and the test before may
-// have caused it.
+// waitForEvent waits until a host has logged an event of this kind since the test began. It reads
+// the event log rather than the webhook, because an ordinary event is not notified twice within
+// half a minute and the previous test may have caused it.
 func (b *bench) recorded(h *lab.Host, kind string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
@@ -34,8 +34,8 @@ func (b *bench) recorded(h *lab.Host, kind string) {
 	}))
 }
 
-// TestAgentTerminated stops the owner's agent as an upgrade does: the guest
-// runs on where it is.
+// TestAgentTerminated stops the owner's agent with SIGTERM, as an upgrade does. The guest must keep
+// running on the same host.
 func TestAgentTerminated(t *testing.T) {
 	b := sharedBench(t, resumed)
 	before := b.synced(b.A)
@@ -48,8 +48,8 @@ func TestAgentTerminated(t *testing.T) {
 	}
 }
 
-// TestNodeShutdown switches a host off on purpose: the guest goes on on the
-// peer before that, nothing is lost, and nobody takes it for a failure.
+// TestNodeShutdown checks a planned shutdown. The guest must switch over to the peer first, no work
+// may be lost, and no failure may be reported.
 func TestNodeShutdown(t *testing.T) {
 	b := sharedBench(t, resumed)
 	v := b.synced(b.A)
@@ -90,7 +90,7 @@ func TestNodeShutdown(t *testing.T) {
 	}
 }
 
-// TestNodeShutdownUnprotected: what nobody can take over is shut down in order,
+// TestNodeShutdownUnprotected checks that a guest that cannot go to the peer is shut down cleanly
 // and starts again with the node.
 func TestNodeShutdownUnprotected(t *testing.T) {
 	b := sharedBench(t, restarted)
@@ -127,10 +127,9 @@ func TestNodeShutdownUnprotected(t *testing.T) {
 	}
 }
 
-// TestMaintenanceOutlastsTheHost: a host in maintenance goes away and comes back
-// without an alarm, still in maintenance, and takes over all the same when its
-// peer dies: nobody else could. That a peer is away is told once in a while only, so
-// that b's agent must not have told it yet.
+// TestMaintenanceSurvivesReboot checks that a host in maintenance can go down and return without a
+// failure alarm, and is still in maintenance. It must still take over when its peer dies, because
+// no other host can. The peer-away event is rate-limited, so b's agent is restarted first.
 func TestMaintenanceOutlastsTheHost(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.killAgent(b.B)
@@ -139,7 +138,7 @@ func TestMaintenanceOutlastsTheHost(t *testing.T) {
 	began := time.Now()
 	_, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	b.afterwards("node", "maintenance", "off") // it has the guest again then
+	b.afterwards("node", "maintenance", "off") // a is the owner again by then
 	b.resumed(b.B, began)
 	b.synced(b.B)
 	b.powerCut(b.A)
@@ -152,7 +151,7 @@ func TestMaintenanceOutlastsTheHost(t *testing.T) {
 	if n := b.ear.Heard(b.B, "peer-lost", "on"); n != 0 {
 		t.Errorf("maintenance was told as a failure, %d times", n)
 	}
-	_, err = b.B.CLI(t.Context(), "node", "maintenance", "on") // where to?
+	_, err = b.B.CLI(t.Context(), "node", "maintenance", "on") // no host is left to drain to
 	if err == nil || !strings.Contains(err.Error(), "stay") {
 		t.Errorf("handed over to a node in maintenance: %v", err)
 	}
@@ -163,14 +162,14 @@ func TestMaintenanceOutlastsTheHost(t *testing.T) {
 	if !strings.Contains(why, "this node is in maintenance") || !strings.Contains(why, "would still take") {
 		t.Errorf("a does not say what it would do: %s", why)
 	}
-	b.alarm(b.B, "rpo-exceeded", false) // or b's next agent would not know for half a minute
+	b.alarm(b.B, "rpo-exceeded", false) // b's next agent would take half a minute to clear it
 	b.synced(b.B)
 	cut := b.powerCut(b.B)
 	b.resumed(b.A, cut)
 }
 
-// aheadOfCheckpoint waits until the guest on a has written for about a second
-// since its last checkpoint, and the next one is not near.
+// waitUntilAheadOfCheckpoint waits until the guest on A has written for about a second since its
+// last checkpoint, so that with a long interval the next checkpoint is not imminent.
 func (b *bench) aheadOfCheckpoint() {
 	b.t.Helper()
 	var sequence, then uint64
@@ -194,8 +193,8 @@ func (b *bench) aheadOfCheckpoint() {
 	}))
 }
 
-// TestRejoin follows a node that was taken over, step by step: it finds its
-// epoch refused, keeps what it wrote alone, and is the standby again.
+// TestRejoin follows a former owner that returns after a failover. Its epoch must be rejected, its
+// diverged disks must be retained for export and removal, and it must become the secondary.
 func TestRejoin(t *testing.T) {
 	b := sharedBench(t, resumed)
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--interval", "5")

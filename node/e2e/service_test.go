@@ -7,7 +7,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// told waits until the webhook has heard one end of an alarm of a host.
+// waitForNotification waits until the webhook has received a host's alarm in the given state, "on"
+// or "off".
 func (b *bench) told(h *lab.Host, kind, state string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 15*time.Second, func() error {
@@ -18,10 +19,10 @@ func (b *bench) told(h *lab.Host, kind, state string) {
 	}))
 }
 
-// heardOut waits until a host has told all that it has to tell: what its agent has not
-// told dies with it. The end of an alarm is stored, but who heard of its beginning only
-// would wait for the end, and the lab would not look mended. After a host was cut off
-// its agent tries again only every few seconds.
+// flushNotifications waits until a host has delivered all queued notifications, which would be lost
+// with its agent. The end of an alarm is stored, but a receiver that only got its start would wait
+// forever, and the lab would not look clean. After a partition, the agent retries only every few
+// seconds.
 func (b *bench) heardOut(h *lab.Host) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 30*time.Second, func() error {
@@ -38,7 +39,7 @@ func (b *bench) heardOut(h *lab.Host) {
 	}))
 }
 
-// powerCut hears a host out and cuts its power, and says when.
+// powerCut flushes a host's notifications, cuts its power and returns the time of the cut.
 func (b *bench) powerCut(h *lab.Host) time.Time {
 	b.t.Helper()
 	b.heardOut(h)
@@ -47,7 +48,7 @@ func (b *bench) powerCut(h *lab.Host) time.Time {
 	return cut
 }
 
-// killAgent hears a host out and kills its agent, and says when.
+// killAgent flushes a host's notifications, kills its agent and returns the time of the kill.
 func (b *bench) killAgent(h *lab.Host) time.Time {
 	b.t.Helper()
 	b.heardOut(h)
@@ -56,7 +57,7 @@ func (b *bench) killAgent(h *lab.Host) time.Time {
 	return killed
 }
 
-// raised are the kinds of alarms that a host shows.
+// activeAlarms returns the kinds of the alarms that a host shows.
 func (b *bench) raised(h *lab.Host) (kinds []string) {
 	b.t.Helper()
 	status, err := h.API().Status(b.t.Context())
@@ -67,7 +68,7 @@ func (b *bench) raised(h *lab.Host) (kinds []string) {
 	return kinds
 }
 
-// ended waits until a host's agent has ended by itself.
+// waitForAgentExit waits until a host's agent has exited by itself.
 func (b *bench) ended(h *lab.Host) {
 	b.t.Helper()
 	select {

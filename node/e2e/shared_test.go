@@ -14,15 +14,17 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// sharedBench is a lab of a kind with a guest on a, which is protected. Another test
-// may have had it, and another gets it if this one passes: the lab is mended at its
-// end, and that it can be is part of the test. Whatever the test asserts must be
-// about what happened since it began, and not depend on when the guest was recovered
-// last, nor twice on the same plain notification. The hosts' names may be exchanged:
-// a is the one that has the guest.
+// sharedTestbed returns a lab of the given kind with a protected guest on A. The lab may come from
+// an earlier test. If this test passes, the lab is reset and passed on, and the reset must succeed
+// for the test to pass.
+//
+// The test may assert only what happened since it began. It must not depend on when the guest was
+// last recovered, or on receiving the same ordinary notification as an earlier test. The hosts may
+// be swapped: A is whichever host owns the guest.
 func sharedBench(t *testing.T, k *kind) *bench { return benchOf(t, k, false) }
 
-// lastBench is a lab of a kind that nobody has after this test.
+// disposableTestbed returns a lab of the given kind that is destroyed after this test. The lab may
+// come from an earlier test.
 func lastBench(t *testing.T, k *kind) *bench { return benchOf(t, k, true) }
 
 func benchOf(t *testing.T, k *kind, last bool) *bench {
@@ -43,7 +45,7 @@ func benchOf(t *testing.T, k *kind, last bool) *bench {
 		b.watch()
 	}
 	if !last {
-		t.Cleanup(func() { // while it is still watched
+		t.Cleanup(func() { // runs while the recorder is still active
 			if t.Failed() {
 				return
 			}
@@ -59,7 +61,7 @@ func benchOf(t *testing.T, k *kind, last bool) *bench {
 	return b
 }
 
-// leave hands the lab on, or removes it.
+// releaseLab passes the lab to a waiting test or destroys it.
 func (b *bench) leave() {
 	if b.Lab != nil && b.t.Failed() {
 		b.tell()
@@ -72,15 +74,14 @@ func (b *bench) leave() {
 	shared.gone(b.kind)
 }
 
-// afterwards has the owner's agent told something when the lab is mended.
+// onReset registers a vmctl command to run on the owner when the lab is reset.
 func (b *bench) afterwards(args ...string) { b.undo = append(b.undo, args) }
 
-// swap exchanges a and b.
+// swap exchanges A and B.
 func (b *bench) swap() { b.A, b.B = b.B, b.A }
 
-// mend ends all faults and sees that nothing is left of what happened: everything
-// runs that did when the lab was new and nothing else, the guest is protected, no
-// alarm is raised, no disks are kept.
+// reset repairs all faults and waits until the lab is as new: the same kinds of processes run, the
+// guest is protected, no alarm is raised and no diverged disks remain.
 func (b *bench) mend(ctx context.Context) error {
 	failed := b.Heal(ctx)
 	for _, h := range b.Hosts() {
@@ -116,7 +117,8 @@ func (b *bench) mend(ctx context.Context) error {
 	return nil
 }
 
-// agreed is the guest as both nodes see it: who has just come back may know less.
+// waitForAgreement returns the guest once both nodes agree on its owner, epoch and desired run
+// state. A node that has just returned may be behind.
 func (b *bench) agreed(ctx context.Context) (v api.VM, err error) {
 	err = lab.Eventually(ctx, 30*time.Second, func() error {
 		var mine error
@@ -133,7 +135,7 @@ func (b *bench) agreed(ctx context.Context) (v api.VM, err error) {
 	return v, err
 }
 
-// giveUp removes the disks that hosts keep from before they were taken over.
+// removeDivergedDisks removes the diverged disks that former owners have retained.
 func (b *bench) giveUp(ctx context.Context, kept []api.Kept) (failed error) {
 	for _, k := range kept {
 		_, err := b.A.CLI(ctx, "vm", "kept", lab.GuestName, "--rm", strconv.FormatUint(k.Epoch, 10))
@@ -142,7 +144,8 @@ func (b *bench) giveUp(ctx context.Context, kept []api.Kept) (failed error) {
 	return failed
 }
 
-// inOrder says what in the lab is not as it was when it was new.
+// checkClean reports the first difference between the lab and its initial state. It also removes
+// any diverged disks that it finds.
 func (b *bench) inOrder(ctx context.Context) error {
 	v, err := b.A.Show(ctx)
 	if err = errors.Join(err, lab.Synced(v)); err != nil {
@@ -180,10 +183,10 @@ func (b *bench) inOrder(ctx context.Context) error {
 	return nil
 }
 
-// roles are the hosts by what they do: the guest's owner, its peer, the witness.
+// roles returns the guest's owner, its peer and the witness, in that order.
 func (b *bench) roles() []*lab.Host { return []*lab.Host{b.A, b.B, b.W} }
 
-// kinds are the processes of a host, by what they are.
+// processKinds returns the sorted kinds of a host's vmctl and QEMU processes.
 func (b *bench) kinds(h *lab.Host) string {
 	list, err := h.Processes(context.Background())
 	if err != nil {

@@ -11,31 +11,32 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// Labs are what the tests wait for, not processors: a lab and its guest's boot cost
-// more than most tests that have them. So tests of which each leaves a lab in good
-// order, and to which it is all the same what it has been through, hand it on.
+// Creating a lab and booting its guest takes longer than most tests, so labs rather than CPUs are
+// the bottleneck. Tests that leave a lab clean and do not depend on its history therefore pass it
+// on.
 
-// kind is a kind of labs.
+// labKind describes how a lab and its guest are set up. Only tests with the same *labKind share a
+// lab.
 type kind struct {
-	prepare func(*lab.Lab) error // before the hosts are started
-	flags   []string             // of the guest
-	load    int64                // bytes of data that its disk has beside what it writes
+	prepare func(*lab.Lab) error // runs before the hosts start
+	flags   []string             // flags for `vmctl vm create`
+	load    int64                // bytes of extra data on the guest's disk
 }
 
 var (
-	// resumed have a guest that is taken over with its memory, and hosts of which a
-	// test can fill the disk or change QEMU.
+	// resumeLab has a guest that fails over with its memory, and hosts whose disks can be filled
+	// and whose QEMU can be switched.
 	resumed = &kind{prepare: changeable, flags: []string{"--protection", "resume"}}
-	// restarted have a guest that is booted on the peer.
+	// restartLab has a guest that fails over by booting on the peer.
 	restarted = &kind{prepare: plain, flags: []string{"--protection", "restart"}}
-	// laden have one of which a slow resync takes half a minute.
+	// filledDiskLab has a guest with enough data for a throttled resync to take half a minute.
 	laden = &kind{prepare: plain, flags: []string{"--protection", "restart"}, load: 32 << 20}
 )
 
 func plain(*lab.Lab) error { return nil }
 
-// changeable gives each host so little room, of disk and memory, that a test can fill it, and the nodes a
-// QEMU that can be changed.
+// prepareFaults gives the hosts disks and RAM directories small enough for a test to fill, and
+// gives both nodes a switchable QEMU.
 func changeable(l *lab.Lab) error {
 	for _, h := range l.Hosts() {
 		if err := h.SmallDisk(512 << 20); err != nil {
@@ -45,34 +46,34 @@ func changeable(l *lab.Lab) error {
 	return errors.Join(l.A.HugeRAM(1<<30), l.B.HugeRAM(1<<30), l.A.ChangeableQEMU(), l.B.ChangeableQEMU())
 }
 
-// shelf gives labs to tests: so many at a time as -parallel says.
+// labPool hands out labs to tests, at most -parallel at a time.
 type shelf struct {
 	mu      sync.Mutex
-	room    int // labs that can be made beside those that are there
-	expect  int // tests that will come before any is given a lab
+	room    int // how many more labs may be created
+	expect  int // tests yet to queue; no lab is granted before they have
 	waiting []*waiter
 	made    map[*kind]int
 }
 
-// waiter is a test that waits for a lab.
+// waiter is a test that is waiting for a lab.
 type waiter struct {
 	kind *kind
-	last bool        // what it leaves is of use to nobody
-	lab  chan *bench // nil: it has to make one
+	last bool        // the test destroys the lab
+	lab  chan *bench // receives nil if the test must create the lab
 }
 
 var shared shelf
 
-// open makes room for as many labs as tests were to run at a time. All tests run at
-// once instead, and wait for theirs.
+// init takes the pool's capacity from -parallel and then raises that flag, so that all tests start
+// at once and wait for their labs.
 func (s *shelf) open() error {
 	n, err := strconv.Atoi(flag.Lookup("test.parallel").Value.String())
 	s.room, s.made = n, map[*kind]int{}
 	return errors.Join(err, flag.Set("test.parallel", "1000"))
 }
 
-// take waits for a lab, and returns nil if the test has to make it. Until it is
-// given back with give, nobody else has it or its place.
+// acquire marks the test as parallel and waits for a lab. It returns nil if the test must create
+// the lab. The test owns the lab or its slot until it calls handOver or freeSlot.
 func (s *shelf) take(t *testing.T, k *kind, last bool) *bench {
 	t.Helper()
 	s.mu.Lock()
@@ -91,7 +92,8 @@ func (s *shelf) take(t *testing.T, k *kind, last bool) *bench {
 	return b
 }
 
-// give hands a lab of a kind on, if it is not nil. It says whether somebody took it.
+// handOver passes b, unless it is nil, to a test waiting for that kind of lab, and reports whether
+// there was such a test.
 func (s *shelf) give(k *kind, b *bench) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,7 +104,7 @@ func (s *shelf) give(k *kind, b *bench) bool {
 	return false
 }
 
-// gone makes room for another lab.
+// freeSlot records that a lab was destroyed, so that another may be created.
 func (s *shelf) gone(k *kind) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,7 +113,7 @@ func (s *shelf) gone(k *kind) {
 	s.grant()
 }
 
-// grant lets tests make labs while there is room.
+// grant lets waiting tests create labs while slots are free. The caller must hold s.mu.
 func (s *shelf) grant() {
 	for s.expect == 0 && s.room > 0 && len(s.waiting) > 0 {
 		k := s.neediest()
@@ -121,8 +123,8 @@ func (s *shelf) grant() {
 	}
 }
 
-// neediest is the kind of which the next lab is made: one that has none yet, for
-// those that have one go on anyhow; among equals that which most wait for.
+// nextKind returns the kind of lab to create next. It prefers the kind with the fewest labs,
+// because kinds that have a lab make progress anyway, and then the kind with the most waiters.
 func (s *shelf) neediest() *kind {
 	count := map[*kind]int{}
 	for _, w := range s.waiting {
@@ -137,8 +139,8 @@ func (s *shelf) neediest() *kind {
 	return best
 }
 
-// next is the waiter for a kind of lab who is to have the next one, -1: there is
-// none. Who leaves nothing of use comes after all others.
+// nextWaiter returns the index of the waiter that gets the next lab of a kind, or -1. Tests that
+// destroy the lab come last.
 func (s *shelf) next(k *kind) int {
 	found := -1
 	for i, w := range s.waiting {

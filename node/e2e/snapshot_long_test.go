@@ -14,7 +14,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestRestoreWithOtherCards: a guest that goes back has the taps of the snapshot's cards, and no others.
+// TestRestoreWithDifferentNICs checks that a restored guest has exactly the taps of the snapshot's
+// NICs.
 func TestRestoreWithOtherCards(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	one, atOne := b.snapshotOf(b.A, "one")
@@ -34,8 +35,8 @@ func TestRestoreWithOtherCards(t *testing.T) {
 	}
 }
 
-// TestSnapshotsOfPausedAndStopped keeps guests that are paused and off, and only the disks of
-// one that works. What they become again, and what a clone has, is the same.
+// TestSnapshotsOfPausedAndStopped takes snapshots of a paused and of a stopped guest, and a
+// disk-only snapshot of a running one. Restores and clones must reproduce the captured state.
 func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	b := newBench(t, "--protection", "none", "--disk", "16M,format=qcow2")
 	_, err := b.A.CLI(t.Context(), "vm", "pause", lab.GuestName)
@@ -117,9 +118,9 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	}
 }
 
-// TestSnapshotOfProtected takes a protected guest, which stays protected, and has it go back.
-// Its replica follows: when its host dies, the guest goes on from the restored state. The other
-// node has the snapshots by then, and the guest goes back to one there.
+// TestSnapshotOfProtected checks that a guest stays protected during a snapshot, and that its
+// replica follows a restore, so that a failover resumes the restored state. The snapshots must have
+// been replicated to the peer and be restorable there.
 func TestSnapshotOfProtected(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	b.ear.Forget()
@@ -128,7 +129,7 @@ func TestSnapshotOfProtected(t *testing.T) {
 	if told := strings.Join(b.ear.All(), " "); strings.Contains(told, "replication-lost") || strings.Contains(told, "unprotected") {
 		t.Errorf("the guest was not protected all the time: %s", told)
 	}
-	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M") // the restored one is smaller
+	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M") // the snapshot's disk is smaller
 	b.must(err)
 	b.verified(b.A)
 	work := b.restored(b.A, first, at)
@@ -150,7 +151,8 @@ func TestSnapshotOfProtected(t *testing.T) {
 	b.keptOn(b.B, map[string]string{"first": "b a"})
 }
 
-// keptOn waits until the guest has these snapshots, on these nodes.
+// waitForSnapshots waits until the guest has exactly the snapshots in want, which maps each name to
+// the nodes that store the snapshot.
 func (b *bench) keptOn(asked *lab.Host, want map[string]string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
@@ -169,9 +171,9 @@ func (b *bench) keptOn(asked *lab.Host, want map[string]string) {
 	}))
 }
 
-// TestQuiesced has the agent in a guest freeze its file systems for a snapshot: that has them
-// clean, and the guest never stays frozen, also if vmctl's agent dies then, or if it goes back to
-// that moment.
+// TestQuiesced checks that a quiesced snapshot has clean file systems. The guest's file systems
+// must never stay frozen, even if vmctl's agent dies during the snapshot or the snapshot is
+// restored.
 func TestQuiesced(t *testing.T) {
 	b := newBench(t, "--protection", "none", "--append", lab.KernelLine()+" guest.agent=1", "--initrd", files.AgentInitrd)
 	_, err := b.A.WaitState(t.Context(), 20*time.Second, agentAnswers)
@@ -213,7 +215,7 @@ func TestQuiesced(t *testing.T) {
 	b.happened(b.A, "guest-thawed")
 }
 
-// macOf is the address of a guest's first card.
+// macOf returns the MAC address of a guest's first NIC.
 func macOf(v api.VM) string {
 	spec, _ := v.Spec.(map[string]any)
 	nics, _ := spec["nics"].([]any)
@@ -223,8 +225,9 @@ func macOf(v api.VM) string {
 	return nics[0].(map[string]any)["mac"].(string)
 }
 
-// TestRestoreCutAnywhere cuts the host's power in the middle of restores: the guest is as it
-// was, or as the snapshot has it, with disks of one instant, and nothing is left.
+// TestRestoreInterrupted cuts the power or kills the agent during restores. The guest must have
+// either its previous state or the snapshot's, with consistent disks, and no extra files may
+// remain.
 func TestRestoreCutAnywhere(t *testing.T) {
 	b := newBench(t, "--protection", "none")
 	first, _ := b.snapshotOf(b.A, "first")

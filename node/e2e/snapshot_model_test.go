@@ -26,11 +26,11 @@ import (
 
 var modelSteps = flag.Int("snapshot.operations", 12, "how many operations TestSnapshotsAgainstAModel does")
 
-// hashes are those of a guest that stands still.
+// hashes holds the hashes of a paused guest's memory and disks.
 type hashes struct{ memory, disks string }
 
-// snapshotModel knows what each snapshot and backup has. Its guest is paused between two
-// operations, and works for a moment before it is kept.
+// snapshotModel records the expected content of each snapshot and backup. The guest is paused
+// between operations, and runs briefly before each capture.
 type snapshotModel struct {
 	*bench
 	random             *rand.Rand
@@ -38,9 +38,9 @@ type snapshotModel struct {
 	made               int
 }
 
-// TestSnapshotsAgainstAModel does all that can be done to snapshots in any order, also while the
-// agent dies, the power is cut or the disk is full. A snapshot is there whole or not at all, and
-// a guest that goes back to it has every byte of memory and disks as it was.
+// TestSnapshotsAgainstAModel runs snapshot and backup operations in random order, with agent kills,
+// power cuts and a full disk. A snapshot must be either complete or absent, and a restore must
+// reproduce every byte of memory and disks.
 func TestSnapshotsAgainstAModel(t *testing.T) {
 	seed := cmp.Or(*snapshotSeed, seedtest.Seed())
 	t.Logf("-snapshot.seed %d", seed)
@@ -87,7 +87,7 @@ func (m *snapshotModel) pick(of map[string]hashes) string {
 	return slices.Sorted(maps.Keys(of))[m.random.IntN(len(of))]
 }
 
-// hash is that of files, one after the other.
+// hash returns the hash of the concatenated files.
 func (m *snapshotModel) hash(paths ...string) string {
 	m.t.Helper()
 	sum := sha256.New()
@@ -112,7 +112,7 @@ func (m *snapshotModel) now() hashes {
 	return hashes{m.hash(filepath.Join(m.A.RAMDir(), m.vm.UUID+".ram")), m.disksOf(lab.GuestName)}
 }
 
-// worked has the guest change, and gives a name for what it is then.
+// advanceGuest lets the guest run briefly, and returns a new snapshot name and the guest's hashes.
 func (m *snapshotModel) worked() (name string, is hashes) {
 	m.t.Helper()
 	m.vmctl("vm", "unpause", lab.GuestName)
@@ -185,8 +185,8 @@ func (m *snapshotModel) prune() {
 	}
 }
 
-// disturbed has a fault happen while a snapshot is made. If that is there afterwards, the guest
-// goes back to it, and else to another one.
+// createWithFault injects a fault while a snapshot is being created. It then restores that snapshot
+// if it exists, and a random one otherwise.
 func (m *snapshotModel) disturbed(throw, mend func() error) {
 	name, is := m.worked()
 	thrown := make(chan error, 1)

@@ -20,15 +20,15 @@ var (
 	snapshotSeed  = flag.Uint64("snapshot.seed", 0, "of the random steps; 0: VMCTL_TEST_SEED")
 )
 
-// was is what a snapshot is known to have.
+// knownSnapshot is a snapshot with the boot token and the minimum counter of the guest in it.
 type was struct {
 	api.Snapshot
 	token   string
 	counter uint64
 }
 
-// TestSnapshotsAtRandom takes, restores and removes snapshots in any order, and kills the agent
-// and the host in between. Each one that the guest goes back to has it as it was then.
+// TestSnapshotsAtRandom takes, restores and removes snapshots in random order, with agent kills and
+// power cuts in between. Each restore must reproduce the guest's state at the time of the snapshot.
 func TestSnapshotsAtRandom(t *testing.T) {
 	seed := *snapshotSeed
 	if seed == 0 {
@@ -46,7 +46,7 @@ func TestSnapshotsAtRandom(t *testing.T) {
 	}
 	take := func(args ...string) {
 		t.Helper()
-		proof := b.heardSince(time.Now()) // the last record may be of the boot before
+		proof := b.heardSince(time.Now()) // the last record may be from the previous boot
 		s, counter := b.snapshotOf(b.A, args...)
 		kept[s.Name] = was{s, proof.Token, counter}
 	}
@@ -56,7 +56,7 @@ func TestSnapshotsAtRandom(t *testing.T) {
 		for name := range kept {
 			names = append(names, name)
 		}
-		slices.Sort(names) // or a seed would not give the same steps
+		slices.Sort(names) // makes the steps reproducible from the seed
 		one := kept[names[random.IntN(len(names))]]
 		began, what := time.Now(), ""
 		switch pick := random.IntN(10); {
@@ -74,7 +74,7 @@ func TestSnapshotsAtRandom(t *testing.T) {
 			what = "kill the agent"
 			b.must(b.A.KillAgent())
 			b.must(b.A.StartAgent(t.Context()))
-		case pick < 6 && protection == "none": // else the other host has the guest
+		case pick < 6 && protection == "none": // a protected guest would fail over
 			what = "cut the power"
 			b.must(b.A.PowerCut(t.Context()))
 			b.must(b.A.PowerOn(t.Context()))

@@ -7,7 +7,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// heardSince waits for the guest's next word after a time.
+// waitForRecordAfter waits for a record from the guest that arrives after the given time, and
+// returns it.
 func (b *bench) heardSince(at time.Time) (proof lab.Proof) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {

@@ -17,8 +17,9 @@ import (
 	"vmctl/vm/disk"
 )
 
-// TestSnapshotsLeaveRoomForGuests takes snapshots until there is no room for more. An alarm comes
-// before, and the guest, whose disks are there as well, never lacks any.
+// TestSnapshotsLeaveSpaceForGuests takes snapshots until they are refused for lack of space. An
+// alarm must be raised first, and the guest, whose disks share the file system, must never run out
+// of space.
 func TestSnapshotsLeaveRoomForGuests(t *testing.T) {
 	b := lastBench(t, &kind{prepare: func(l *lab.Lab) error { return l.A.SmallDisk(256 << 20) }, flags: []string{"--protection", "none"}})
 	b.ear.Forget()
@@ -29,7 +30,7 @@ func TestSnapshotsLeaveRoomForGuests(t *testing.T) {
 		b.must(err)
 		return free - snapshot.Spare(total)
 	}
-	// Others take most of the room.
+	// Simulate other files that use most of the space.
 	ballast := filepath.Join(b.A.StateDir(), "others")
 	file, err := os.Create(ballast)
 	b.must(err)

@@ -10,7 +10,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// snapshotOf takes one of the guest while it works, and says which counter it has at least.
+// takeSnapshot takes a snapshot of the guest, and returns it with a lower bound for the guest's
+// counter in it.
 func (b *bench) snapshotOf(on *lab.Host, args ...string) (s api.Snapshot, counter uint64) {
 	b.t.Helper()
 	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "snapshot", "create", lab.GuestName}, args...)...)
@@ -20,7 +21,7 @@ func (b *bench) snapshotOf(on *lab.Host, args ...string) (s api.Snapshot, counte
 	return s, b.recorder.CounterAt(s.Time.Time)
 }
 
-// worksOn waits until the guest has worked for some steps more.
+// waitForSteps waits until the guest has done the given number of further steps.
 func (b *bench) worksOn(steps uint64) {
 	b.t.Helper()
 	from, _, _ := b.recorder.Last()
@@ -32,8 +33,8 @@ func (b *bench) worksOn(steps uint64) {
 	}))
 }
 
-// restored has the guest go back, and checks that it goes on from there: same memory, disks
-// of the same instant.
+// restoreAndCheck restores a snapshot, and checks that the guest resumes from it with matching
+// memory and disks.
 func (b *bench) restored(on *lab.Host, to api.Snapshot, counter uint64, args ...string) (work api.SnapshotWork) {
 	b.t.Helper()
 	b.recorder.MayRewind()
@@ -53,8 +54,8 @@ func (b *bench) restored(on *lab.Host, to api.Snapshot, counter uint64, args ...
 	return work
 }
 
-// TestSnapshots takes a guest that works, has it go back and forth, also over a power cut,
-// makes another one of it, and removes snapshots: the others stay whole.
+// TestSnapshots restores a running guest to an earlier snapshot and then to the state that the
+// restore saved. It also resumes a clone with the snapshot's memory.
 func TestSnapshots(t *testing.T) {
 	b := newBench(t, "--protection", "none", "--disk", "16M,format=qcow2", "--display", "vnc", "--cpus", "2")
 	first, at := b.snapshotOf(b.A, "first", "--description", "as it was")

@@ -21,7 +21,8 @@ import (
 
 const serviceAddr = "10.77.0.80"
 
-// instance is a server on the switch that answers with its address, and fails its check when it is sick.
+// startBackend starts an HTTP server on the switch that responds with its address. Its health check
+// fails while the returned flag is set.
 func (b *bench) instance(addr string) (sick *atomic.Bool) {
 	b.t.Helper()
 	b.must(exec.Command("ip", "-n", b.SwitchNS(), "addr", "add", addr+"/24", "dev", "sw0").Run())
@@ -39,7 +40,8 @@ func (b *bench) instance(addr string) (sick *atomic.Bool) {
 	return sick
 }
 
-// spreadOver waits until 12 connections to the service go to these in equal parts.
+// waitForEvenSpread waits until 12 connections to the service are spread evenly over the given
+// backends.
 func (b *bench) spreadOver(want ...string) {
 	b.t.Helper()
 	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
@@ -72,7 +74,7 @@ func (b *bench) spreadOver(want ...string) {
 	}))
 }
 
-// holds waits until a node says that one has the address.
+// waitForVIPHolder waits until a node reports which node holds the service's virtual IP.
 func (b *bench) holds(asked *lab.Host) (holder, other *lab.Host) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
@@ -88,8 +90,9 @@ func (b *bench) holds(asked *lab.Host) (holder, other *lab.Host) {
 	return holder, other
 }
 
-// TestSpread: connections to a service go to a guest and two other instances in turn, and to none that
-// fails its check. The address outlives its host, and one host answers at it at a time.
+// TestSpread checks that a load-balanced service sends connections round-robin to a guest and two
+// other backends, skipping those that fail their health check. The virtual IP must fail over, and
+// only one host may answer for it at a time.
 func TestSpread(t *testing.T) {
 	const second, third = "10.77.0.81", "10.77.0.82"
 	b := newBench(t, "--protection", "resume")
@@ -130,7 +133,7 @@ func TestSpread(t *testing.T) {
 	t.Logf("the address moved from %s to %s in %v", holder.Name, other.Name, time.Since(cut).Round(time.Second/10))
 	b.spreadOver(lab.GuestAddr, second, third)
 	b.must(holder.PowerOn(t.Context()))
-	time.Sleep(4 * time.Second) // in which it would take the address back
+	time.Sleep(4 * time.Second) // long enough for the host to reclaim the address if it would
 	if now, _ := b.holds(holder); now != other {
 		t.Error("the host that is back has taken the address")
 	}

@@ -13,7 +13,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestPowerCutWithoutStandby has none, because the guest's spec says so.
+// TestPowerCutWithoutStandby checks that a guest with its standby disabled fails over into a newly
+// started QEMU.
 func TestPowerCutWithoutStandby(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.withoutStandby()
@@ -28,8 +29,9 @@ func TestPowerCutWithoutStandby(t *testing.T) {
 	}
 }
 
-// TestStandbyDies kills the standby: the next one waits soon, and ends with the
-// agent. Meanwhile the guest runs on undisturbed.
+// TestStandbyDies checks that a killed standby is soon replaced, that a standby exits with its
+// agent, and that the standby of a killed agent is replaced by the next agent. The guest must run
+// undisturbed throughout.
 func TestStandbyDies(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.standby(b.A, b.B)
@@ -50,7 +52,7 @@ func TestStandbyDies(t *testing.T) {
 	b.must(b.B.StartAgent(t.Context()))
 	b.synced(b.A)
 	b.standby(b.A, b.B)
-	b.killAgent(b.B) // its standby stays and is the next agent's to end
+	b.killAgent(b.B) // its standby survives, and the next agent must kill it
 	left := b.B.Process(t.Context(), b.vm.UUID)
 	b.must(b.B.StartAgent(t.Context()))
 	b.synced(b.A)
@@ -68,7 +70,7 @@ func TestStandbyDies(t *testing.T) {
 	b.resumed(b.B, cut)
 }
 
-// withoutStandby has the peer keep no standby, until the test is over.
+// disableStandby disables the guest's standby until the lab is reset.
 func (b *bench) withoutStandby() {
 	b.t.Helper()
 	_, err := b.A.CLI(b.t.Context(), "vm", "set", lab.GuestName, "--standby=false")
@@ -83,7 +85,7 @@ func (b *bench) withoutStandby() {
 	b.must(err)
 }
 
-// anotherStandby makes the standby on b one that does not load the guest.
+// makeStandbyIncompatible replaces the standby on B with a QEMU that cannot load the guest's state.
 func (b *bench) anotherStandby() {
 	b.t.Helper()
 	b.standby(b.A, b.B)
@@ -98,8 +100,8 @@ func (b *bench) anotherStandby() {
 	}))
 }
 
-// TestStandbyRefusesState has a standby that does not load the state: a QEMU
-// started anew goes on from the same checkpoint.
+// TestStandbyRefusesState checks that if the standby cannot load the state, a newly started QEMU
+// resumes from the same checkpoint.
 func TestStandbyRefusesState(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.anotherStandby()
@@ -110,13 +112,14 @@ func TestStandbyRefusesState(t *testing.T) {
 	b.fellBack("load the device state")
 }
 
-// TestStandbyHangs stops the standby, which is noticed only when it is to be used.
+// TestStandbyHangs checks a failover with a stopped standby, which is noticed only when the standby
+// is needed.
 func TestStandbyHangs(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.hangs(b.B.Process(t.Context(), b.vm.UUID))
 }
 
-// TestStandbysGuardHangs stops the standby's guard.
+// TestStandbysGuardHangs checks a failover while the standby's guard is stopped.
 func TestStandbysGuardHangs(t *testing.T) {
 	b := sharedBench(t, resumed)
 	guard, err := lab.Parent(b.B.Process(t.Context(), b.vm.UUID))
@@ -124,7 +127,8 @@ func TestStandbysGuardHangs(t *testing.T) {
 	b.hangs(guard)
 }
 
-// hangs stops a process of the standby, and has the guest taken over.
+// failOverWithStoppedProcess stops a process of the standby, and checks that the guest fails over
+// without the standby.
 func (b *bench) hangs(pid int) {
 	b.t.Helper()
 	b.heardOut(b.A)
@@ -135,7 +139,8 @@ func (b *bench) hangs(pid int) {
 	b.fellBack("context deadline exceeded")
 }
 
-// fellBack checks that b went on without its standby, and says why.
+// expectStandbyFallback checks that B resumed the guest without its standby and reports the given
+// reason.
 func (b *bench) fellBack(because string) {
 	b.t.Helper()
 	failed, resumed := b.message(b.B, "standby-failed"), b.message(b.B, "guest-resumed")
@@ -149,8 +154,8 @@ func (b *bench) fellBack(because string) {
 	}
 }
 
-// TestStateRefused has a QEMU on b that does not load a's states at all, neither
-// the last nor the one before it: the guest is booted from its disks, and the reasons stand in ha why.
+// TestStateRefused gives b a QEMU that can load neither of the last two checkpoints. The guest must
+// boot from its disks, and `ha why` must give the reasons.
 func TestStateRefused(t *testing.T) {
 	b := sharedBench(t, resumed)
 	b.anotherStandby()
@@ -172,12 +177,12 @@ func TestStateRefused(t *testing.T) {
 		}
 	}
 	b.must(b.B.SetAnother(false))
-	_, err = b.B.CLI(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s") // what it booted in must not stay
+	_, err = b.B.CLI(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s") // the incompatible QEMU must not outlive the test
 	b.must(err)
 }
 
-// TestCheckpointBefore has a newest checkpoint on b whose device state is garbage:
-// the guest goes on from the one before it, with its memory and its disks.
+// TestPreviousCheckpoint corrupts the device state of the latest checkpoint on b. The guest must
+// resume from the previous checkpoint, with matching memory and disks.
 func TestCheckpointBefore(t *testing.T) {
 	b := newBench(t, "--protection", "resume", "--disk", "size=16M,format=qcow2")
 	b.standby(b.A, b.B)
@@ -203,7 +208,8 @@ func TestCheckpointBefore(t *testing.T) {
 	t.Log(said)
 }
 
-// message is the text of a host's last event of a kind.
+// lastEventMessage returns the message of a host's latest event of this kind since the test began,
+// or "".
 func (b *bench) message(h *lab.Host, kind string) (text string) {
 	b.t.Helper()
 	b.must(h.API().Events(b.t.Context(), api.EventFilter{Since: b.began}, func(e api.Event) error {
@@ -215,8 +221,8 @@ func (b *bench) message(h *lab.Host, kind string) (text string) {
 	return text
 }
 
-// TestPowerCutWithStandby cuts the owner's power, there and back: the guest goes
-// on in the QEMU that waited, and the next one waits on the other host.
+// TestPowerCutWithStandby cuts the power of each owner in turn. The guest must resume in the
+// standby QEMU, and a new standby must start on the other host.
 func TestPowerCutWithStandby(t *testing.T) {
 	b := newBench(t, "--protection", "resume", "--disk", "size=16M,format=qcow2")
 	owner, other := b.A, b.B

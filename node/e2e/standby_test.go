@@ -8,7 +8,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// standby waits until a QEMU waits on b to take the guest, as both nodes say.
+// waitForStandby waits until both the owner and the peer's guard report a ready standby.
 func (b *bench) standby(owner, waits *lab.Host) {
 	b.t.Helper()
 	_, err := owner.WaitState(b.t.Context(), 20*time.Second, func(v api.VM) error {

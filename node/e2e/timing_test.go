@@ -11,7 +11,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// lease sets how long leases last, and waits until all that are alive do.
+// setLeaseTime sets the lease duration, and waits until both nodes report a failover time between
+// half of maxFailover and maxFailover seconds.
 func (b *bench) lease(on *lab.Host, length string, takeover float64) {
 	b.t.Helper()
 	_, err := on.CLI(b.t.Context(), "ha", "timing", length)
@@ -27,8 +28,8 @@ func (b *bench) lease(on *lab.Host, length string, takeover float64) {
 	}
 }
 
-// TestTiming: with short leases a guest is back sooner; with long ones its host may be
-// cut off for a while, and nothing happens.
+// TestTiming checks that short leases speed up failover, and that long leases let the owner be
+// isolated for a while without effect.
 func TestTiming(t *testing.T) {
 	b := newBench(t, "--protection", "resume")
 	b.lease(b.A, "0.5s", 1)
@@ -56,7 +57,7 @@ func TestTiming(t *testing.T) {
 		t.Errorf("the guest was seen to change: %+v", stints)
 	}
 
-	b.lease(b.A, "1s", 1.5) // once the long ones have ended
+	b.lease(b.A, "1s", 1.5) // applies once the long leases have expired
 	cut = b.powerCut(b.B)
 	b.resumed(b.A, cut)
 }

@@ -12,7 +12,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// covered says whether the guest is covered as a level.
+// effectiveProtection returns a WaitState condition that requires the guest's current protection to
+// be level.
 func covered(level string) func(api.VM) error {
 	return func(v api.VM) error {
 		if v.Protection.Now != level {
@@ -22,9 +23,9 @@ func covered(level string) func(api.VM) error {
 	}
 }
 
-// TestStateWouldNotLoad: the peer's QEMU has a lesser CPU than the guest has
-// seen. The guest is not shown as protected by resume, until that QEMU is
-// upgraded; then it is resumed.
+// TestStateWouldNotLoad gives the peer a QEMU whose CPU lacks features that the guest has seen. The
+// guest must not be shown as protected by resume until that QEMU is upgraded. After the upgrade, a
+// failover must resume the guest.
 func TestStateWouldNotLoad(t *testing.T) {
 	const lesser = "args=(); for a in \"$@\"; do [ \"$last\" != -cpu ] || a=qemu64; args+=(\"$a\"); last=$a; done\nexec %s \"${args[@]}\"\n"
 	b := lastBench(t, &kind{prepare: func(l *lab.Lab) error {

@@ -16,8 +16,8 @@ func TestUpgradeFromTheFirstRelease(t *testing.T) {
 	upgradeHostByHost(releasedBench(t, lab.FirstRelease))
 }
 
-// TestLoadHistoryOfTheRelease waits for the release's first sample of load, which takes up
-// to two minutes, and reads that sample after the upgrade.
+// TestLoadHistoryOfTheRelease waits for the release's first load sample, which takes up to two
+// minutes, and checks that the sample is unchanged after the upgrade.
 func TestLoadHistoryOfTheRelease(t *testing.T) {
 	b := releasedBench(t, lab.LatestRelease)
 	history := func() ([]api.LoadPoint, error) {

@@ -7,7 +7,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// upgrade starts a host's agent anew, as this version. Its guests run on.
+// upgrade restarts a host's agent with the current version. Its guests keep running.
 func (b *bench) upgrade(h *lab.Host) {
 	b.t.Helper()
 	b.killAgent(h)
@@ -15,7 +15,7 @@ func (b *bench) upgrade(h *lab.Host) {
 	b.must(h.StartAgent(b.t.Context()))
 }
 
-// releasedBench returns a lab whose hosts and witness run a release, with a protected guest.
+// releasedTestbed returns a lab whose hosts and witness run a release, with a protected guest.
 func releasedBench(t *testing.T, release lab.Release) *bench {
 	t.Helper()
 	old, err := release.Binary(t.Context(), "../..")
@@ -30,7 +30,7 @@ func releasedBench(t *testing.T, release lab.Release) *bench {
 	}})
 }
 
-// TestUpgradeFromTheRelease upgrades a pair of the latest release host by host.
+// TestUpgradeFromTheRelease upgrades a pair that runs the latest release, one host at a time.
 func TestUpgradeFromTheRelease(t *testing.T) { upgradeHostByHost(releasedBench(t, lab.LatestRelease)) }
 
 // TestRepositoriesOfTheRelease restores a snapshot, a backup and an export file that the
@@ -64,8 +64,8 @@ func TestRepositoriesOfTheRelease(t *testing.T) {
 	resumes("import " + dir + "/guest.vmctl")
 }
 
-// upgradeHostByHost checks that the release's stored data opens whole, that both versions
-// protect each other's guests, and that the release's guest fails over in both directions.
+// upgradeHostByHost checks that the release's stored data opens intact, that both versions protect
+// each other's guests, and that the release's guest fails over in both directions.
 func upgradeHostByHost(b *bench) {
 	t := b.t
 	ctx := t.Context()
@@ -74,10 +74,10 @@ func upgradeHostByHost(b *bench) {
 	b.synced(b.A)
 	b.standby(b.A, b.B)
 
-	cut := b.powerCut(b.A) // the released version's guest goes on in this one's
+	cut := b.powerCut(b.A) // fails over from the release to the current version
 	b.resumed(b.B, cut)
 	b.atRest(b.A)
-	b.must(b.A.PowerOn(ctx)) // as it was: the other way round
+	b.must(b.A.PowerOn(ctx)) // a still runs the release, for the opposite direction
 	b.synced(b.B)
 	cut = b.powerCut(b.B)
 	b.resumed(b.A, cut)
@@ -85,7 +85,7 @@ func upgradeHostByHost(b *bench) {
 
 	b.synced(b.A)
 	before := b.A.QEMU(ctx, b.vm.UUID)
-	b.upgrade(b.A) // while it runs the guest
+	b.upgrade(b.A) // while a runs the guest
 	if now := b.synced(b.A).PID; now != before || now == pid {
 		t.Errorf("process %d had the guest, %d has it after the upgrade", before, now)
 	}

@@ -14,9 +14,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestVerify changes a byte of the replica behind everybody's back: vm verify
-// finds, outdates and repairs it while the guest runs, and the guest resumes
-// from it.
+// TestVerify silently corrupts one byte of the replica. `vm verify` must detect it, outdate and
+// repair the replica while the guest runs, and the guest must then fail over.
 func TestVerify(t *testing.T) {
 	b := sharedBench(t, resumed)
 	out, err := b.A.CLI(t.Context(), "vm", "verify", lab.GuestName)
@@ -31,7 +30,7 @@ func TestVerify(t *testing.T) {
 	}
 	spoilt, at := spoil(t, disks[0])
 	began := time.Now()
-	// Asked on the standby: it is the owner's business.
+	// The peer forwards the request to the owner.
 	out, err = b.B.CLI(t.Context(), "--output", "json", "vm", "verify", lab.GuestName)
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != 1 {
@@ -66,7 +65,7 @@ func TestVerify(t *testing.T) {
 	b.resumed(b.B, cut)
 }
 
-// spoil changes a byte near the end of a disk, where the guest leaves it alone.
+// corruptByte changes a byte near the end of a disk, where the guest does not write.
 func spoil(t *testing.T, path string) (spoilt byte, at int64) {
 	t.Helper()
 	file, err := os.OpenFile(path, os.O_RDWR, 0)

@@ -7,8 +7,8 @@ import (
 	"os"
 )
 
-// bootCode is what a BIOS loads from a disk's first sector to 0x7c00 and runs: it writes what
-// stands behind it to the first serial port, and halts.
+// bootCode is a boot sector, which the BIOS loads at 0x7c00. It writes the NUL-terminated text that
+// follows the code to the first serial port, and halts.
 var bootCode = []byte{
 	0x31, 0xc0, // xor ax, ax
 	0x8e, 0xd8, // mov ds, ax
@@ -29,8 +29,8 @@ var bootCode = []byte{
 	0xeb, 0xfd, // jmp end
 }
 
-// BootDisk writes a disk that starts on any BIOS, says a text on the serial port and does no more.
-// A part of it has data, the rest is a hole.
+// WriteBootDisk creates a raw image that boots on any BIOS, prints message on the serial port and
+// halts. The first 2 MiB hold data and the rest is a hole.
 func BootDisk(path, says string, size int64) (err error) {
 	const data = 2 << 20
 	if len(bootCode)+len(says)+1 > 440 || size < data {

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// RestartNetwork makes a host's bridge anew, as a restart of its network does.
+// RestartNetwork deletes and recreates a host's bridge, as restarting its network service would.
 func RestartNetwork(ctx context.Context, h *Host) error {
 	return runScript(ctx, []string{
 		"ip -n " + h.ns + " link del br0",
@@ -18,7 +18,7 @@ func RestartNetwork(ctx context.Context, h *Host) error {
 	})
 }
 
-// Bridged says whether a guest's card is on a host's bridge.
+// CheckBridged fails unless a guest's NIC is attached to the host's bridge.
 func Bridged(ctx context.Context, h *Host) error {
 	out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-o", "link", "show", "master", "br0").Output()
 	if err == nil && !strings.Contains(string(out), ": vmc") {

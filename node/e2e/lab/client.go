@@ -13,25 +13,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Proof is what the guest says of itself: see packaging/testguest.
+// GuestStatus is the test guest's report of its own state. Token identifies one boot and Counter
+// counts steps of work. See packaging/testguest.
 type Proof struct {
 	Token   string `json:"token"`
 	Counter uint64 `json:"counter"`
 	Chain   string `json:"chain"`
-	Boots   int    `json:"boots"` // runs since the disk was empty
+	Boots   int    `json:"boots"` // boots since the disk was empty
 	Broken  bool   `json:"broken"`
 	Reason  string `json:"reason"`
 }
 
-// inSwitch runs f on a thread that is in the switch's namespace.
+// inSwitch runs f on a thread in the switch's network namespace.
 func (l *Lab) inSwitch(f func() error) error {
 	return inNamespace(l.switchNS(), f)
 }
 
-// InNamespace runs f on a thread that is in a network namespace.
+// InNamespace runs f on a thread in the named network namespace.
 func InNamespace(name string, f func() error) error { return inNamespace(name, f) }
 
-// SwitchNS is the network namespace in which clients of guests are.
+// SwitchNS returns the name of the switch's network namespace, where the clients of guests run.
 func (l *Lab) SwitchNS() string { return l.switchNS() }
 
 func inNamespace(name string, f func() error) error {
@@ -39,13 +40,13 @@ func inNamespace(name string, f func() error) error {
 	go func() {
 		runtime.LockOSThread()
 		if unix.Gettid() == unix.Getpid() {
-			// The first thread stands for the whole process in /proc: it must
-			// not move. While it is held here the next goroutine gets another.
+			// The main thread represents the whole process in /proc, so it must stay in its
+			// namespace. While it is locked here, the next goroutine gets another thread.
 			defer runtime.UnlockOSThread()
 			done <- inNamespace(name, f)
 			return
 		}
-		// Never unlocked: the thread ends with the goroutine.
+		// The thread is never unlocked, so it exits with the goroutine.
 		ns, err := netns.GetFromName(name)
 		if err == nil {
 			err = netns.Set(ns)
@@ -59,16 +60,16 @@ func inNamespace(name string, f func() error) error {
 	return <-done
 }
 
-// Ask asks the guest over HTTP, as a client on the switch.
+// QueryGuest fetches the test guest's status over HTTP, as a client on the switch.
 func (l *Lab) Ask(ctx context.Context) (Proof, error) { return askFrom(ctx, l.switchNS(), GuestAddr) }
 
-// askFrom asks a guest over HTTP, as a client in a network namespace.
+// queryStatus fetches a guest's status over HTTP from the given network namespace.
 func askFrom(ctx context.Context, namespace, guest string) (proof Proof, err error) {
 	err = askInto(ctx, namespace, guest, &proof)
 	return proof, err
 }
 
-// AskClock asks the test guest what its clock shows.
+// GuestClock returns the time on the test guest's clock.
 func (l *Lab) AskClock(ctx context.Context) (time.Time, error) {
 	var status struct {
 		Clock time.Time `json:"clock"`
@@ -77,7 +78,7 @@ func (l *Lab) AskClock(ctx context.Context) (time.Time, error) {
 	return status.Clock, err
 }
 
-// AskSizes asks the test guest how large its kernel sees its disks, in bytes.
+// GuestDiskSizes returns the disk sizes that the test guest's kernel sees, in bytes by device name.
 func (l *Lab) AskSizes(ctx context.Context) (map[string]int64, error) {
 	var status struct {
 		Sizes map[string]int64 `json:"sizes"`
@@ -86,20 +87,20 @@ func (l *Lab) AskSizes(ctx context.Context) (map[string]int64, error) {
 	return status.Sizes, err
 }
 
-// GrowData has the test guest's file system take all of its first disk, and returns
-// how many bytes it has then.
+// GrowGuestFilesystem grows the test guest's file system to fill the first disk, and returns the
+// new size in bytes.
 func (l *Lab) GrowData(ctx context.Context) (size int64, err error) {
 	err = askInto(ctx, l.switchNS(), GuestAddr+"/grow", &size)
 	return size, err
 }
 
-// Panic has the kernel of the test guest crash.
+// PanicGuest triggers a kernel panic in the test guest.
 func (l *Lab) Panic(ctx context.Context) error {
 	return askInto(ctx, l.switchNS(), GuestAddr+"/panic", nil)
 }
 
-// askInto asks a guest, which may be followed by the path of a request. Without a reply its
-// answer is only waited for.
+// getJSON sends a GET request to guest, an address with an optional path, and decodes the response
+// into reply. If reply is nil, only the status code is checked.
 func askInto(ctx context.Context, namespace, guest string, reply any) error {
 	dial := func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
 		failed := inNamespace(namespace, func() error {
@@ -131,7 +132,7 @@ func askInto(ctx context.Context, namespace, guest string, reply any) error {
 	return json.NewDecoder(response.Body).Decode(reply)
 }
 
-// WaitAnswer asks until the guest answers.
+// WaitForGuest polls the test guest until it responds, and returns its status.
 func (l *Lab) WaitAnswer(ctx context.Context, bound time.Duration) (proof Proof, err error) {
 	err = eventually(ctx, soon, bound, func() (err error) {
 		proof, err = l.Ask(ctx)

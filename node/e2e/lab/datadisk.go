@@ -15,8 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// writerCode is a boot sector that writes 16 blocks of 4 KiB to random places of its disk at each
-// timer tick, about 290 a second. Its disk address packet is at 0x7d00, the number of blocks at 0x7d10.
+// writerCode is a boot sector that writes 16 blocks of 4 KiB to random disk offsets on each timer
+// tick, about 290 blocks a second. Its disk address packet is at 0x7d00 and the block count at
+// 0x7d10.
 var writerCode = []byte{
 	0x31, 0xc0, // xor ax, ax
 	0x8e, 0xd8, // mov ds, ax
@@ -40,8 +41,8 @@ var writerCode = []byte{
 	0xeb, 0xca, // jmp tick
 }
 
-// DataDisk creates a raw image that is full of random data. A guest that boots from it writes
-// at random to its first `written` bytes, or halts if that is 0.
+// WriteDataDisk creates a raw image full of random data. A guest that boots from the image writes
+// to random offsets below written, or halts if written is 0.
 func DataDisk(path string, size, written int64) (err error) {
 	sector := make([]byte, 512)
 	copy(sector, bootCode)
@@ -61,7 +62,7 @@ func DataDisk(path string, size, written int64) (err error) {
 	return err
 }
 
-// Evict flushes a file and drops it from the page cache.
+// DropPageCache flushes a file and drops it from the page cache.
 func Evict(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -71,7 +72,8 @@ func Evict(path string) error {
 	return errors.Join(file.Sync(), unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED))
 }
 
-// Reads maps each process of a lab to the bytes that it has read from files and sockets.
+// ReadCounters maps the PID of each process in a lab to the bytes it has read from files and
+// sockets.
 type Reads map[int]processReads
 
 type processReads struct {
@@ -79,7 +81,7 @@ type processReads struct {
 	bytes  int64
 }
 
-// Reads returns the counters of the processes that run now.
+// ReadCounters returns the counters of the processes that are running now.
 func (l *Lab) Reads(ctx context.Context) (Reads, error) {
 	reads := Reads{}
 	for _, h := range l.hosts() {
@@ -89,7 +91,7 @@ func (l *Lab) Reads(ctx context.Context) (Reads, error) {
 		}
 		for _, p := range processes {
 			text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", p.PID))
-			if fields := strings.Fields(string(text)); err == nil && len(fields) > 1 { // else it has ended
+			if fields := strings.Fields(string(text)); err == nil && len(fields) > 1 { // otherwise the process has exited
 				var r processReads
 				r.bytes, _ = strconv.ParseInt(fields[1], 10, 64)
 				r.parent, _ = Parent(p.PID)
@@ -100,14 +102,14 @@ func (l *Lab) Reads(ctx context.Context) (Reads, error) {
 	return reads, nil
 }
 
-// Since returns the bytes that were read after an earlier reading, by processes that still run
-// and their children.
+// Since returns the bytes read after the earlier sample by the processes that are still running and
+// by their children.
 func (r Reads) Since(before Reads) (sum int64) {
 	for _, now := range r {
 		sum += now.bytes
 	}
 	for pid, was := range before {
-		// The kernel adds the counter of a process that has ended to that of its parent.
+		// The kernel adds the counter of an exited process to its parent's counter.
 		for heir := pid; heir != 0; heir = before[heir].parent {
 			if _, runs := r[heir]; runs {
 				sum -= was.bytes

@@ -15,19 +15,18 @@ import (
 	"vmctl/packaging/testguest"
 )
 
-// disksOf is where the host has a guest's disks, whoever wrote them last.
+// diskDir returns the directory of a guest's disks on this host, whether the host is owner or peer.
 func (h *Host) disksOf(uuid string) string {
 	return filepath.Join(h.StateDir(), "guests", uuid, "disks")
 }
 
-// VerifyDisks looks at a guest's disks on this host, where it does not run: see
-// checkDisks.
+// VerifyDisks checks the disks of a guest that is not running on this host. See checkDisks.
 func (h *Host) VerifyDisks(ctx context.Context, uuid string) (string, error) {
 	return h.verify(ctx, func(dir string) error { return h.copyDisks(ctx, uuid, dir) })
 }
 
-// VerifyRunning looks at the disks of the test guest, which runs on this host, as
-// they are at one instant: it is paused while they are copied.
+// VerifyRunningDisks checks the disks of the test guest, which must be running on this host. The
+// guest is paused while the disks are copied, so the copies are consistent with each other.
 func (h *Host) VerifyRunning(ctx context.Context, uuid string) (string, error) {
 	return h.verify(ctx, func(dir string) error {
 		if _, err := h.CLI(ctx, "vm", "pause", GuestName); err != nil {
@@ -64,7 +63,8 @@ func (h *Host) copyDisks(ctx context.Context, uuid, dir string) error {
 	return nil
 }
 
-// copyMoved copies the disks of the test guest, which is this host's, that were moved.
+// copyRelocatedDisks copies the test guest's disks that were relocated out of the default
+// directory. The guest must be owned by h.
 func copyMoved(ctx context.Context, h *Host, uuid, dir string) error {
 	v, err := h.Show(ctx)
 	for _, d := range v.Disks {
@@ -79,9 +79,9 @@ func copyMoved(ctx context.Context, h *Host, uuid, dir string) error {
 	return err
 }
 
-// checkDisks looks at copies of the test guest's disks: a qcow2 image must be
-// sound, the file system on the first clean after its journal was replayed, and
-// the records on each one unbroken chain. It returns what it found in words.
+// checkDisks verifies copies of the test guest's disks and returns a summary. A qcow2 image must
+// pass qemu-img check, the file system on the first disk must be clean after journal replay, and
+// the records on each disk must form an unbroken chain.
 func checkDisks(ctx context.Context, dir string) (found string, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -116,12 +116,11 @@ func checkDisks(ctx context.Context, dir string) (found string, err error) {
 	return strings.Join(words, "; "), nil
 }
 
-// checkQcow2 has qemu-img check an image, and gives its content as a raw one.
-// Clusters that nothing refers to are allowed: QEMU writes a cluster's count
-// before what refers to it, so that a power cut between the two loses room but
-// never data. Anything else is not.
+// checkQcow2 runs qemu-img check on an image and converts the image to raw. Leaked clusters are the
+// only defect allowed: QEMU updates a cluster's refcount before it writes the reference, so a power
+// cut in between wastes space but never loses data.
 func checkQcow2(ctx context.Context, path string) (raw, found string, err error) {
-	// Its exit status is 3 for leaks, and anything else but 0 is seen below.
+	// qemu-img exits with status 3 for leaks. Any other failure is reported below.
 	out, failed := exec.CommandContext(ctx, "qemu-img", "check", "--output=json", "-f", "qcow2", path).Output()
 	var report struct {
 		CheckErrors int `json:"check-errors"`
@@ -146,8 +145,8 @@ func checkQcow2(ctx context.Context, path string) (raw, found string, err error)
 	return raw, fmt.Sprintf("qemu-img check: sound, %d clusters leaked of %d", report.Leaks, report.Allocated), nil
 }
 
-// LadenDisk makes a copy of the guest's disk with a file of random bytes on it: data that
-// a resync has to compare, unlike holes.
+// CreateFilledDisk copies the guest's disk into dir and adds a file of size random bytes, because a
+// resync has to compare data but can skip holes. It returns the path of the copy.
 func (f GuestFiles) LadenDisk(ctx context.Context, dir string, size int64) (string, error) {
 	disk, load := filepath.Join(dir, "laden.raw"), filepath.Join(dir, "load")
 	data := make([]byte, size)
@@ -160,7 +159,7 @@ func (f GuestFiles) LadenDisk(ctx context.Context, dir string, size int64) (stri
 		return "", fmt.Errorf("copy the guest's disk: %w: %s", err, out)
 	}
 	out, err := exec.CommandContext(ctx, "debugfs", "-w", "-R", "write "+load+" load", disk).CombinedOutput()
-	if err != nil || !bytes.Contains(out, []byte("Allocated inode")) { // its exit status is 0 whatever happens
+	if err != nil || !bytes.Contains(out, []byte("Allocated inode")) { // debugfs exits with 0 even on failure
 		return "", fmt.Errorf("write a file of %d bytes on the guest's disk: %w: %s", size, err, out)
 	}
 	return disk, nil

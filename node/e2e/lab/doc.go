@@ -1,9 +1,10 @@
-// Package lab makes two hosts and a witness out of network namespaces, for
-// end-to-end tests and the demo: real agents, real QEMU, real power cuts.
+// Package lab builds two hosts and a witness from network namespaces, for end-to-end tests,
+// benchmarks and the demo. The hosts run real agents and real QEMU processes. A simulated power cut
+// kills every process of a host and clears its RAM directory.
 //
-// A switch namespace joins the hosts by a bridge; tests look at guests from
-// there, as a client on the network would. Everything has the lab's own id and
-// is removed by Close, or by a janitor process if this process dies.
+// A bridge in a separate namespace, the switch, connects the hosts. Tests reach guests from the
+// switch, as a client on the network would. Every namespace and directory carries the lab's ID and
+// is removed by Close, or by a janitor process if the calling process dies.
 //
-// It must not be imported by the product.
+// Product code must not import this package.
 package lab

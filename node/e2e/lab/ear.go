@@ -13,21 +13,20 @@ import (
 	"time"
 )
 
-// Ear is a webhook on the switch that notes what the hosts tell it.
+// Webhook is an HTTP server on the switch that records the hosts' notifications.
 type Ear struct {
 	server *http.Server
 	done   chan struct{}
 
 	mu    sync.Mutex
-	since time.Time // what happened earlier is not noted
+	since time.Time // earlier events are ignored
 	heard []string
 }
 
-// earPort is where the webhook listens.
 const earPort = 9001
 
-// Hear makes the hosts tell their events to an ear, from the next start of
-// their agents on.
+// StartWebhook starts a Webhook and configures both nodes to notify it from the next start of their
+// agents.
 func (l *Lab) Hear() (*Ear, error) {
 	e := &Ear{done: make(chan struct{})}
 	e.server = &http.Server{Handler: http.HandlerFunc(e.take), ReadHeaderTimeout: 10 * time.Second}
@@ -47,14 +46,14 @@ func (l *Lab) Hear() (*Ear, error) {
 	return e, nil
 }
 
-// Configure gives both nodes the config with which they tell the ear, from the next
-// start of their agents on.
+// ConfigureWebhook replaces the config of both nodes with one that only notifies the Webhook. It
+// takes effect at the next start of their agents.
 func (l *Lab) Configure() error {
 	text := fmt.Sprintf("notify: [{webhook: 'http://%s:%d/'}]\n", SwitchAddr, earPort)
 	return errors.Join(l.A.Configure(text), l.B.Configure(text))
 }
 
-// take notes one delivery as "node kind state".
+// handle records one notification as "node kind state".
 func (e *Ear) take(w http.ResponseWriter, r *http.Request) {
 	var d struct {
 		Node, Kind, State string
@@ -72,7 +71,8 @@ func (e *Ear) take(w http.ResponseWriter, r *http.Request) {
 	e.heard = append(e.heard, d.Node+" "+d.Kind+" "+d.State)
 }
 
-// Heard counts how often a host told one end of an alarm: state is on or off.
+// Count returns how often a host has sent a notification of this kind and state. For an alarm,
+// state is "on" or "off".
 func (e *Ear) Heard(h *Host, kind, state string) (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -84,7 +84,8 @@ func (e *Ear) Heard(h *Host, kind, state string) (n int) {
 	return n
 }
 
-// Open are the alarms, as "node kind", of which nothing was told since they began.
+// ActiveAlarms returns the alarms, as "node kind", that were reported as raised and not yet as
+// cleared.
 func (e *Ear) Open() (open []string) {
 	on := map[string]bool{}
 	for _, line := range e.All() {
@@ -97,22 +98,22 @@ func (e *Ear) Open() (open []string) {
 	return slices.Sorted(maps.Keys(on))
 }
 
-// Forget forgets what was told of so far, and what will be told that has happened
-// before: a repeated event is told late.
+// Reset discards the recorded notifications. Notifications of earlier events that arrive later are
+// ignored too, because agents delay repeated events.
 func (e *Ear) Forget() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.since, e.heard = time.Now(), nil
 }
 
-// All is everything that was told, in order.
+// Notifications returns all recorded notifications in order, as "node kind state".
 func (e *Ear) All() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return slices.Clone(e.heard)
 }
 
-// Close ends the webhook.
+// Close stops the server.
 func (e *Ear) Close() {
 	_ = e.server.Close()
 	<-e.done

@@ -11,23 +11,24 @@ import (
 	"time"
 )
 
-// The vCPU threads of a QEMU that only waits for a guest's state use processor
-// time too, to start (1.6 ms), to load the state, and when it is killed; the vm
-// package has the test that it executes nothing meanwhile. Two hosts on which they
-// do are therefore no proof of two executions. Every QEMU of a guest writes down
-// when it lets its vCPUs run, before it does (trace event vm_state_notify,
-// softmmu/cpus.c vm_prepare_start): whoever has not written that has executed
-// nothing, also if it was killed at once. A QEMU without such a record counts as
-// executing, unless its threads were stopped before and only used the time to end.
+// vCPU time on both hosts does not prove split brain. The vCPU threads of a standby QEMU also use
+// CPU time: to start (1.6 ms), to load the state, and to exit. A test in package vm shows that they
+// execute no guest code meanwhile.
+//
+// Every QEMU therefore logs the trace event vm_state_notify before it starts its vCPUs
+// (vm_prepare_start in softmmu/cpus.c). A QEMU whose trace lacks that event has executed nothing,
+// even if it was killed immediately. A QEMU without a readable trace counts as executing, unless
+// its threads were already stopped and only used the time to exit.
 
-// look is a QEMU whose vCPU threads used processor time.
+// busyQEMU is a QEMU whose vCPU threads used CPU time since the previous sample.
 type look struct {
 	*watched
 	pid   int
-	ended bool // it stood still and was killed: that is what took the time
+	ended bool // killed while stopped, so it used the time to exit
 }
 
-// executed says why a QEMU counts as executing at a time, or that it cannot have.
+// hasExecuted reports whether the QEMU counts as having executed the guest by the given time, and
+// why.
 func (l look) executed(at time.Time) (why string, yes bool) {
 	if l.ended {
 		return "it was killed while it stood still", false
@@ -46,8 +47,8 @@ func (l look) executed(at time.Time) (why string, yes bool) {
 	return "it was let run at " + ran.Format(time.StampMilli), true
 }
 
-// firstRun is when a QEMU let its vCPUs run first, by its own record; zero if it
-// has not. A line is PID@SECONDS.MICROSECONDS:EVENT (QEMU's trace backend log).
+// firstRun returns when a QEMU first started its vCPUs according to its trace, or the zero time if
+// it has not. QEMU's log trace backend writes lines of the form PID@SECONDS.MICROSECONDS:EVENT.
 func firstRun(record string) (time.Time, error) {
 	for line := range strings.Lines(record) {
 		stamp, _, found := strings.Cut(line, "vm_state_notify running 1 ")
@@ -66,8 +67,8 @@ func firstRun(record string) (time.Time, error) {
 	return time.Time{}, nil
 }
 
-// judge finds out whether QEMUs whose vCPU threads used processor time at the
-// same time have both executed the guest by then.
+// checkOverlap takes QEMUs whose vCPU threads used CPU time in the same sample. It records a
+// violation if all of them had executed the guest by then, and a benign overlap otherwise.
 func (r *Recorder) judge(at time.Time, both []look) {
 	text, executions := at.Format(time.StampMilli)+": vCPUs ran on both hosts", 0
 	for _, l := range both {
@@ -86,17 +87,16 @@ func (r *Recorder) judge(at time.Time, both []look) {
 	}
 }
 
-// recorded is a QEMU that writes down when it lets a guest run.
+// tracingQEMUScript wraps QEMU so that it logs when it starts a guest's vCPUs.
 const recorded = `#!/bin/sh
 case " $* " in *" -uuid "*) set -- "$@" -name debug-threads=on -msg timestamp=on -trace vm_state_notify -D "DIR/$$";; esac
 exec QEMU "$@"
 `
 
-// runs is where the records of the host's QEMUs are, and the program that makes
-// them.
+// traceDir returns the directory that holds the traces of the host's QEMUs and the wrapper script.
 func (h *Host) runs() string { return h.dir + ".qemu" }
 
-// OwnQEMU is the QEMU that the host runs if nothing else is installed on it.
+// DefaultQEMU returns the path of the QEMU wrapper that the host runs unless Install overrides it.
 func (h *Host) OwnQEMU() string { return filepath.Join(h.runs(), "bin", "qemu-system-x86_64") }
 
 func (h *Host) installQEMU() error {

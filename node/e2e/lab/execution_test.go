@@ -17,8 +17,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// spinning starts a QEMU whose firmware is a jump to itself, with the record of when
-// it ran where the recorder looks for it.
+// startSpinningQEMU starts a QEMU whose firmware is an endless loop, and writes its trace where the
+// recorder expects it.
 func spinning(t *testing.T, dir, name string, more ...string) *watched {
 	t.Helper()
 	firmware := make([]byte, 64<<10)
@@ -35,8 +35,7 @@ func spinning(t *testing.T, dir, name string, more ...string) *watched {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = qemu.Process.Kill(); _ = qemu.Wait() })
-	// Started is not yet in its own words: the kernel lets Start return before it
-	// has put them there.
+	// Start can return before the kernel has set the new command line, so wait for that.
 	err := Eventually(t.Context(), 20*time.Second, func() error {
 		words, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", qemu.Process.Pid))
 		if err == nil && !bytes.Contains(words, []byte(socket)) {
@@ -50,7 +49,7 @@ func spinning(t *testing.T, dir, name string, more ...string) *watched {
 	return &watched{name: name, process: func(context.Context) int { return qemu.Process.Pid }, runs: func(int) string { return socket + ".runs" }}
 }
 
-// tell has a QEMU do one thing, and waits for a state.
+// execute sends one QMP command and waits until QEMU is in the given run state.
 func (w *watched) tell(t *testing.T, command string, args any, state string) {
 	t.Helper()
 	var client *qmp.Client
@@ -77,9 +76,9 @@ func (w *watched) tell(t *testing.T, command string, args any, state string) {
 	}
 }
 
-// A QEMU that waits beside the one that runs is no second execution, from its
-// first moment on. One that runs is, also if it was launched to wait: the recorder
-// sees it by itself.
+// TestRecorderSeesExecution checks that a standby QEMU next to a running one never counts as split
+// brain, even while it starts or loads state. Once the standby runs, the recorder must detect that
+// by itself.
 func TestRecorderSeesExecution(t *testing.T) {
 	dir := t.TempDir()
 	runs := spinning(t, dir, "a")
@@ -100,10 +99,10 @@ func TestRecorderSeesExecution(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	// From the first moment on in which it could use time there is its record.
+	// The trace exists from the first moment in which the standby's vCPUs can use CPU time.
 	r.judge(time.Now(), []look{{watched: runs, pid: runs.process(ctx)}, {watched: waits, pid: waits.process(ctx)}})
 	r.tasks.Go(func() { r.sample(ctx) })
-	time.Sleep(time.Second) // that it is looked at at all shows in the end
+	time.Sleep(time.Second) // the last step proves that sampling is active
 	none := func(when string) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -131,8 +130,8 @@ func TestRecorderSeesExecution(t *testing.T) {
 	}
 }
 
-// The recorder looks for another QEMU on a host when the one that it knows has ended,
-// and now and then although it has not.
+// TestRecorderFindsTheNextQEMU checks that the recorder rescans a host when the known QEMU has
+// exited, and periodically while that QEMU still exists.
 func TestRecorderFindsTheNextQEMU(t *testing.T) {
 	for name, ends := range map[string]bool{"the first has ended": true, "the first only stands still": false} {
 		t.Run(name, func(t *testing.T) {
@@ -154,7 +153,7 @@ func TestRecorderFindsTheNextQEMU(t *testing.T) {
 			}}
 			r := &Recorder{hosts: []*watched{runs, b}, cancel: cancel}
 			r.tasks.Go(func() { r.sample(ctx) })
-			<-looked // and has found the first
+			<-looked // the recorder has found the first QEMU
 			other.Store(true)
 			if ends {
 				if err := syscall.Kill(first.process(ctx), syscall.SIGKILL); err != nil {
@@ -178,8 +177,8 @@ func TestRecorderFindsTheNextQEMU(t *testing.T) {
 	}
 }
 
-// A QEMU that waited and was killed has not executed, whatever time its end took, and
-// whenever it came: also as the first thing that happens to it.
+// TestRecorderIgnoresKilledStandby checks that a killed standby does not count as having executed
+// the guest, however much CPU time its exit takes, and even if it is killed right after launch.
 func TestRecorderKnowsWhoWasKilled(t *testing.T) {
 	dir := t.TempDir()
 	runs, waits := spinning(t, dir, "a"), spinning(t, dir, "b", "-S", "-incoming", "defer")
@@ -197,12 +196,13 @@ func TestRecorderKnowsWhoWasKilled(t *testing.T) {
 	}
 }
 
-// Whose record is missing or not to be read counts as executing.
+// TestRecorderAssumesExecutionWithoutTrace checks how traces are interpreted. A missing or
+// unparsable trace counts as execution.
 func TestRecorderDoubts(t *testing.T) {
 	dir, now := t.TempDir(), time.Unix(1795705304, 500000000)
 	const waited = "7@1795705304.400000:vm_state_notify running 0 reason 3 (paused)\n"
 	for name, test := range map[string]struct {
-		record string // empty: none
+		record string // "" means no trace file
 		ran    bool
 	}{
 		"no record":            {"", true},

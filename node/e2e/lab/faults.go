@@ -12,34 +12,35 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// link sets the host's cable up or down.
+// setLink sets the host's switch port "up" or "down".
 func (h *Host) link(ctx context.Context, state string) error {
 	return runScript(ctx, []string{"ip -n " + h.lab.switchNS() + " link set p" + h.Name + " " + state})
 }
 
-// Unplug takes the host's cable down; Plug puts it back.
+// Unplug disconnects the host from the switch.
 func (h *Host) Unplug(ctx context.Context) error { return h.link(ctx, "down") }
 
-// Plug is the inverse of Unplug.
+// Plug reconnects the host to the switch.
 func (h *Host) Plug(ctx context.Context) error { return h.link(ctx, "up") }
 
-// drop throws away what comes from another host.
+// dropFrom drops all packets that arrive from another host.
 func (h *Host) drop(ctx context.Context, from *Host) error {
 	h.working.RLock()
 	defer h.working.RUnlock()
 	return h.inside(ctx, "nft", "add table inet lab; add chain inet lab in { type filter hook input priority 0; }; add rule inet lab in ip saddr "+from.Addr+" drop")
 }
 
-// Drop throws away what comes in from another host, one way; Heal lets it
-// through.
+// DropFrom drops all packets that arrive from another host, in that direction only, until Lab.Heal
+// is called.
 func (h *Host) Drop(ctx context.Context, from *Host) error { return h.drop(ctx, from) }
 
-// Slow bounds what goes to and from the host to so many bits in a second.
+// LimitBandwidth limits the host's link to the given bits per second in each direction.
 func (h *Host) Slow(ctx context.Context, bits int) error {
 	h.working.RLock()
 	defer h.working.RUnlock()
-	// A bucket that holds less than a millisecond does not reach its rate. It also cuts what TCP
-	// sends into small packets, as a card would, but with the processors of hosts and guests.
+	// A token bucket smaller than one millisecond of traffic does not reach its rate. It also
+	// splits TCP segments into small packets, as a NIC would, but on the CPUs that hosts and guests
+	// need.
 	shape := fmt.Sprintf(" root tbf rate %dbit burst %d latency 500ms", bits, max(32<<10, bits/8/1000))
 	return runScript(ctx, []string{
 		"tc -n " + h.lab.switchNS() + " qdisc replace dev p" + h.Name + shape,
@@ -47,7 +48,7 @@ func (h *Host) Slow(ctx context.Context, bits int) error {
 	})
 }
 
-// Fast ends Slow.
+// RemoveBandwidthLimit undoes LimitBandwidth.
 func (h *Host) Fast(ctx context.Context) error {
 	h.working.RLock()
 	defer h.working.RUnlock()
@@ -66,7 +67,7 @@ func (h *Host) Fast(ctx context.Context) error {
 	return nil
 }
 
-// StateDir is what the host keeps over a power cut.
+// StateDir returns the host's state directory, which survives a power cut.
 func (h *Host) StateDir() string {
 	if h.Name == "w" {
 		return h.dir
@@ -74,14 +75,14 @@ func (h *Host) StateDir() string {
 	return filepath.Join(h.dir, "s")
 }
 
-// Process is one process of a host.
+// Process is a process running on a host.
 type Process struct {
 	PID  int
 	Args []string
 }
 
-// Is says whether the process is an agent, witness or guard (by its first
-// words), or QEMU.
+// Is reports whether the process is of the given kind: "qemu", or a vmctl subcommand such as
+// "node", "witness" or "guard".
 func (p Process) Is(what string) bool {
 	if what == "qemu" {
 		return strings.Contains(filepath.Base(p.Args[0]), "qemu-system")
@@ -89,7 +90,7 @@ func (p Process) Is(what string) bool {
 	return len(p.Args) > 1 && p.Args[1] == what
 }
 
-// Stopped says whether every thread of a process is stopped.
+// IsStopped reports whether every thread of a process is stopped by a signal.
 func Stopped(pid int) bool {
 	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
 	if err != nil || len(tasks) == 0 {
@@ -105,21 +106,22 @@ func Stopped(pid int) bool {
 	return true
 }
 
-// Processes are all that run on the host.
+// Processes returns all processes running on the host.
 func (h *Host) Processes(context.Context) (list []Process, err error) {
 	pids, err := h.pids(nil)
 	for _, pid := range pids {
 		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if err == nil && len(line) > 0 { // neither gone nor a zombie
+		if err == nil && len(line) > 0 { // neither exited nor a zombie
 			list = append(list, Process{PID: pid, Args: strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")})
 		}
 	}
 	return list, err
 }
 
-// pids are all processes in the host's namespace, without those among strangers,
-// to which it adds those it finds not to be. The recorder asks so often that a
-// process for each answer would take more of the machine than the guest.
+// pids returns the processes in the host's network namespace. It skips the PIDs in foreign, which
+// may be nil, and adds the PIDs of other namespaces to that cache. It reads /proc directly because
+// the recorder calls it so often that running a command each time would cost more CPU than the
+// guest.
 func (h *Host) pids(strangers map[int]bool) ([]int, error) {
 	var own, other unix.Stat_t
 	if err := unix.Stat(filepath.Join("/run/netns", h.ns), &own); err != nil {
@@ -149,7 +151,7 @@ func (h *Host) pids(strangers map[int]bool) ([]int, error) {
 	return pids, nil
 }
 
-// Taps are the host's tap devices.
+// Taps returns the names of the host's tap devices.
 func (h *Host) Taps(ctx context.Context) ([]string, error) {
 	out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-br", "link", "show", "type", "tun").Output()
 	if err != nil {
@@ -162,13 +164,13 @@ func (h *Host) Taps(ctx context.Context) ([]string, error) {
 	return taps, nil
 }
 
-// Hosts are a, b and w.
+// Hosts returns the hosts a, b and w.
 func (l *Lab) Hosts() []*Host { return l.hosts() }
 
-// RAMDir is the host's memory for guests.
+// RAMDir returns the directory that holds the RAM files of the host's guests.
 func (h *Host) RAMDir() string { return h.ram }
 
-// Off says whether no agent, or witness, of the lab's runs on the host.
+// IsOff reports whether the agent, or the witness on w, has exited.
 func (h *Host) Off() bool {
 	select {
 	case <-h.gone:

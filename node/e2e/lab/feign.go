@@ -8,8 +8,8 @@ import (
 	"strconv"
 )
 
-// FeignLoad has a host's agent see idle processors, and so much of 4 GiB of memory in use, until it
-// ends. Otherwise both hosts have the same load: that of this machine.
+// FakeLoad makes a host's agent see idle CPUs and 4 GiB of memory, of which the given fraction is
+// in use, until the agent exits. Without it, both hosts see the load of the real machine.
 func FeignLoad(ctx context.Context, h *Host, memory float64) error {
 	const kilobytes = 4 << 20
 	pid := strconv.Itoa(h.Agent().Pid)

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 )
 
-// fenceAgent switches a host of the lab off as a power strip would: all its
-// processes end and its cable is dead.
+// fenceAgent is a fence agent script that powers a lab host off like a switched PDU: it takes the
+// host's link down and kills all its processes.
 const fenceAgent = `#!/bin/sh
 action= plug=
 while read -r line; do
@@ -34,8 +34,8 @@ status) if [ -z "$(pids)" ]; then echo "Status: OFF"; exit 2; fi; echo "Status: 
 esac
 `
 
-// Fences adds a fencing device to the config of both nodes; each shoots the other.
-// Lab.Configure makes one without.
+// ConfigureFencing adds a fencing device to the config of both nodes, so that each can fence the
+// other. ConfigureWebhook resets the config to one without fencing.
 func (l *Lab) Fences() error {
 	agent := filepath.Join(l.Dir, "fence_lab")
 	if err := os.WriteFile(agent, fmt.Appendf(nil, fenceAgent, l.ID, l.ShotLog()), 0o755); err != nil {
@@ -54,5 +54,5 @@ func (l *Lab) Fences() error {
 	return nil
 }
 
-// ShotLog has a line for everything that the fencing device was asked.
+// FenceLog returns the path of a file with one line for each request to the fencing device.
 func (l *Lab) ShotLog() string { return filepath.Join(l.Dir, "shots") }

@@ -12,17 +12,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Frame is one that a guest has sent, as it comes out of its card.
+// Frame is an Ethernet frame as it leaves a guest's NIC.
 type Frame struct {
-	VLAN     int // 0: none
+	VLAN     int // 0 if untagged
 	Protocol int
-	Content  []byte // behind the protocol
+	Content  []byte // the bytes after the EtherType
 }
 
-// Frames hears what leaves the cards of guests on one bridge of a host.
+// FrameCapture captures the frames that leave a guest's NIC.
 type Frames struct{ fd int }
 
-// HearFrames begins to hear the card of the one guest on a bridge of a host.
+// CaptureFrames starts capturing on the NIC of the only guest on a host's bridge.
 func HearFrames(ctx context.Context, h *Host, bridge string) (*Frames, error) {
 	out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-o", "link", "show", "master", bridge).Output()
 	if err != nil {
@@ -46,7 +46,7 @@ func HearFrames(ctx context.Context, h *Host, bridge string) (*Frames, error) {
 		return errors.Join(
 			unix.SetsockoptTimeval(f.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &timeout),
 			unix.SetsockoptInt(f.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 32<<20),
-			unix.SetsockoptInt(f.fd, unix.SOL_PACKET, unix.PACKET_AUXDATA, 1), // the kernel takes VLAN tags off
+			unix.SetsockoptInt(f.fd, unix.SOL_PACKET, unix.PACKET_AUXDATA, 1), // the kernel strips VLAN tags
 			unix.Bind(f.fd, &unix.SockaddrLinklayer{Protocol: htons(unix.ETH_P_ALL), Ifindex: index}),
 		)
 	})
@@ -56,13 +56,13 @@ func HearFrames(ctx context.Context, h *Host, bridge string) (*Frames, error) {
 	return f, nil
 }
 
-// Next waits for the next frame of a protocol; none: false.
+// Next waits for the next frame with the given EtherType. It returns false on timeout.
 func (f *Frames) Next(protocol int, patience time.Duration) (Frame, bool) {
 	data, aux := make([]byte, 64<<10), make([]byte, 256)
 	for began := time.Now(); time.Since(began) < patience; {
 		n, length, _, _, err := unix.Recvmsg(f.fd, data, aux, 0)
 		if err != nil || n < 14 {
-			continue // nothing for a moment
+			continue // receive timeout or short frame
 		}
 		heard := Frame{Protocol: int(binary.BigEndian.Uint16(data[12:])), Content: data[14:n], VLAN: tagOf(aux[:length])}
 		if heard.Protocol == protocol {
@@ -72,7 +72,7 @@ func (f *Frames) Next(protocol int, patience time.Duration) (Frame, bool) {
 	return Frame{}, false
 }
 
-// tagOf reads struct tpacket_auxdata.
+// vlanTag returns the VLAN tag from a struct tpacket_auxdata control message, or 0.
 func tagOf(aux []byte) int {
 	messages, err := unix.ParseSocketControlMessage(aux)
 	if err != nil {
@@ -88,7 +88,7 @@ func tagOf(aux []byte) int {
 	return 0
 }
 
-// Close ends it.
+// Close stops the capture.
 func (f *Frames) Close() error {
 	if f.fd < 0 {
 		return nil

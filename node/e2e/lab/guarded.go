@@ -9,19 +9,19 @@ import (
 	"vmctl/vm/guard"
 )
 
-// Waits says whether a QEMU waits here to take the guest: its guard knows.
+// HasStandby reports whether the guest's guard on this host supervises a standby QEMU.
 func (h *Host) Waits(ctx context.Context, uuid string) bool {
 	status, err := h.guarded(ctx, uuid)
 	return err == nil && status.Standby
 }
 
-// Frozen says whether the guest's guard here has frozen it.
+// IsFrozen reports whether the guest's guard on this host has frozen the guest.
 func (h *Host) Frozen(ctx context.Context, uuid string) bool {
 	status, err := h.guarded(ctx, uuid)
 	return err == nil && status.Frozen
 }
 
-// guarded is what the guest's guard here says of it.
+// guardStatus queries the guest's guard on this host.
 func (h *Host) guarded(ctx context.Context, uuid string) (guard.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -33,7 +33,8 @@ func (h *Host) guarded(ctx context.Context, uuid string) (guard.Status, error) {
 	return client.Status(ctx)
 }
 
-// Claimed waits until the QEMU that waits here is put under the new owner's epoch.
+// WaitForStandbyClaim polls the guard, without sleeping, until the standby on this host is put
+// under the new owner's epoch.
 func (h *Host) Claimed(ctx context.Context, uuid string) error {
 	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.Socket()), h.ram, uuid).GuardConfig())
 	if err != nil {

@@ -17,26 +17,27 @@ import (
 	"vmctl/vm/host"
 )
 
-// GuestFiles are what the test guest is made of.
+// GuestFiles holds the paths of the test guest's kernel, initrds and base disk.
 type GuestFiles struct {
 	Kernel, Initrd, AgentInitrd, Disk string
 }
 
-// GuestName is the one guest most scenarios have.
+// GuestName is the name of the test guest, the only guest in most scenarios.
 const GuestName = "shop"
 
-// How many steps of work the guest does in a second: in the tests, where each costs
-// more than it shows, and where times are measured.
+// Steps of work that the test guest does per second. Tests use the lower rate, because more steps
+// cost CPU time without showing more. Benchmarks use the higher rate.
 const (
 	Rate      = 10
 	BenchRate = 20
 )
 
-// KernelLine is what the test guest's kernel is told: its address, where its
-// records go, how much it works. A step is the same work in tests and benches.
+// KernelCmdline returns the test guest's kernel command line, which sets its address, the
+// destination of its records and its workload. A step is the same amount of work in tests and
+// benchmarks.
 func KernelLine() string { return kernelLine(Rate) + " guest.memory=8M" }
 
-// BenchLine is KernelLine where times are measured.
+// BenchCmdline returns the test guest's kernel command line for benchmarks.
 func BenchLine() string { return kernelLine(BenchRate) }
 
 func kernelLine(rate int) string {
@@ -44,35 +45,35 @@ func kernelLine(rate int) string {
 		testguest.KernelWords, GuestAddr, netw, SwitchAddr, recordPort, rate, rate*50)
 }
 
-// CreateGuest makes and starts the test guest on a host. More flags are those
-// of `vmctl vm create`. It has little more memory than it boots with: every page
-// costs both hosts.
+// CreateGuest creates and starts the test guest on the host, passing flags to `vmctl vm create`.
+// The guest gets little more memory than it needs to boot, because both hosts pay for every page.
 func (h *Host) CreateGuest(ctx context.Context, files GuestFiles, flags ...string) (v api.VM, err error) {
 	memory := "96M"
-	if slices.Contains(flags, files.AgentInitrd) { // that one is larger, and at times too large to unpack
+	if slices.Contains(flags, files.AgentInitrd) { // this initrd is larger and may not unpack in 96M
 		memory = "112M"
 	}
 	return h.create(ctx, GuestName, memory, files, KernelLine(), append(flags, "--nic", "bridge=br0")...)
 }
 
-// CreateBenchGuest is CreateGuest where times are measured.
+// CreateBenchGuest is like CreateGuest, with the memory size and workload of benchmarks.
 func (h *Host) CreateBenchGuest(ctx context.Context, files GuestFiles, flags ...string) (v api.VM, err error) {
 	return h.create(ctx, GuestName, benchMemory, files, BenchLine(), append(flags, "--nic", "bridge=br0")...)
 }
 
 const benchMemory = "128M"
 
-// CreateBeside makes and starts another guest on a host: it works, but has no
-// network, for the test guest's address is taken.
+// CreateExtraGuest creates and starts an additional guest that runs the benchmark workload. It has
+// no network, because the test guest's address is taken.
 func (h *Host) CreateBeside(ctx context.Context, name string, files GuestFiles, flags ...string) (v api.VM, err error) {
 	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelWords, BenchRate), flags...)
 }
 
 func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles, line string, flags ...string) (v api.VM, err error) {
 	args := append([]string{"--output", "json", "vm", "create", name, "--disk", "image=" + files.Disk, "--start"}, flags...)
-	// Emulating the larger registers of the default CPU makes these busy guests a quarter slower.
+	// The baseline CPU is used because emulating the wider registers of the default CPU slows these
+	// busy guests by a quarter.
 	for _, usual := range [][]string{{"--memory", memory}, {"--cpu", host.Baseline}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", line}} {
-		if !slices.Contains(flags, usual[0]) { // a flag is given once
+		if !slices.Contains(flags, usual[0]) { // a flag may be given only once
 			args = append(args, usual...)
 		}
 	}
@@ -83,20 +84,20 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles
 	return v, json.Unmarshal([]byte(out), &v)
 }
 
-// CreateAt makes and starts another guest on a host, with an address of its own on the switch
-// and more words for its kernel.
+// CreateGuestAt creates and starts an additional guest with its own address on the switch and extra
+// kernel arguments.
 func CreateAt(ctx context.Context, h *Host, name, address, words string, files GuestFiles, flags ...string) (v api.VM, err error) {
 	line := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelWords, address, netw, Rate, words)
 	return h.create(ctx, name, benchMemory, files, line, append(flags, "--nic", "bridge=br0")...)
 }
 
-// CreateQuiet makes and starts another guest on a host that has no network and does
-// next to nothing: one small step of work a second.
+// CreateIdleGuest creates and starts an additional guest that has no network and does only one
+// small step of work per second.
 func (h *Host) CreateQuiet(ctx context.Context, name string, files GuestFiles, flags ...string) (v api.VM, err error) {
 	return h.create(ctx, name, benchMemory, files, testguest.KernelWords+" panic=-1 guest.rate=1 guest.dirty=64K", flags...)
 }
 
-// Booted says whether a guest of this host is through with booting.
+// CheckBooted fails until a guest on this host has finished booting.
 func (h *Host) Booted(uuid string) error {
 	console, err := os.ReadFile(filepath.Join(h.StateDir(), "guests", uuid, "serial.log"))
 	if err == nil && !bytes.Contains(console, []byte("workload: token")) {
@@ -105,10 +106,11 @@ func (h *Host) Booted(uuid string) error {
 	return err
 }
 
-// Show is the guest as the host's agent sees it.
+// ShowGuest returns the test guest as the host's agent sees it.
 func (h *Host) Show(ctx context.Context) (api.VM, error) { return h.API().VM(ctx, GuestName) }
 
-// WaitState waits until test says nil of the guest as the host sees it.
+// WaitState polls the host's view of the test guest until condition returns nil, and returns the
+// last view.
 func (h *Host) WaitState(ctx context.Context, bound time.Duration, test func(api.VM) error) (v api.VM, err error) {
 	err = Eventually(ctx, bound, func() error {
 		var err error
@@ -120,8 +122,8 @@ func (h *Host) WaitState(ctx context.Context, bound time.Duration, test func(api
 	return v, err
 }
 
-// Synced says whether the guest's replica is complete, and a checkpoint is on
-// the peer where there are checkpoints.
+// Synced is a WaitState condition: the guest runs, its replica is in sync and, if its protection
+// level uses checkpoints, the peer has one.
 func Synced(v api.VM) error {
 	switch {
 	case v.State != "running":
@@ -134,7 +136,7 @@ func Synced(v api.VM) error {
 	return nil
 }
 
-// Covered says whether a QEMU waits on the peer to take the guest.
+// StandbyReady is a WaitState condition: a standby QEMU is ready on the peer.
 func Covered(v api.VM) error {
 	if v.Replica == nil || v.Replica.Standby != api.StandbyReady {
 		return fmt.Errorf("no standby waits: %+v", v.Replica)
@@ -142,8 +144,8 @@ func Covered(v api.VM) error {
 	return nil
 }
 
-// SyncedSince says in addition whether the newest checkpoint is younger than t:
-// the replica has the guest as it was then, not as it booted.
+// SyncedSince returns a condition like Synced that also requires the latest checkpoint, if there is
+// one, to be newer than t. The replica then holds the guest's state as of t rather than as of boot.
 func SyncedSince(t time.Time) func(api.VM) error {
 	return func(v api.VM) error {
 		if err := Synced(v); err != nil || v.Checkpoint == nil || v.Checkpoint.Time.After(t) {
@@ -153,7 +155,7 @@ func SyncedSince(t time.Time) func(api.VM) error {
 	}
 }
 
-// InState says whether the guest is in a state.
+// InState returns a WaitState condition that requires the given guest state.
 func InState(state string) func(api.VM) error {
 	return func(v api.VM) error {
 		if v.State != state {
@@ -163,7 +165,8 @@ func InState(state string) func(api.VM) error {
 	}
 }
 
-// Console is the end of what the guest wrote to its serial console on this host.
+// ConsoleTail returns the last lines of a guest's serial log on this host, or "" if there is no
+// log.
 func (h *Host) Console(uuid string) string {
 	path := filepath.Join(h.StateDir(), "guests", uuid, "serial.log")
 	if _, err := os.Stat(path); err != nil {
@@ -172,8 +175,8 @@ func (h *Host) Console(uuid string) string {
 	return Tail(path, 20)
 }
 
-// Build makes what every lab needs, from the sources at root: vmctl in dir, and
-// the test guest in the cache.
+// Build builds what every lab needs from the sources at root: vmctl in dir, and the test guest in
+// the repository's cache.
 func Build(ctx context.Context, root, dir string) (binary string, files GuestFiles, err error) {
 	if binary, err = BuildBinary(ctx, root, dir); err != nil {
 		return "", files, err
@@ -182,8 +185,8 @@ func Build(ctx context.Context, root, dir string) (binary string, files GuestFil
 	return binary, GuestFiles{Kernel: image.Kernel, Initrd: image.Initrd, AgentInitrd: image.AgentInitrd, Disk: image.DiskBase}, err
 }
 
-// BuildBinary builds vmctl into dir, with the race detector if VMCTL_RACE is
-// set: what it finds ends up in the hosts' logs.
+// BuildBinary builds vmctl into dir. If VMCTL_RACE is set it enables the race detector, whose
+// reports go to the hosts' logs.
 func BuildBinary(ctx context.Context, root, dir string) (string, error) {
 	binary := filepath.Join(dir, "vmctl")
 	args, cgo := []string{"build", "-trimpath", "-ldflags", "-s -w", "-o", binary}, "0"

@@ -12,7 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Holders asks the switch all the time, by ARP, who has an address.
+// ARPProbe continuously sends ARP requests for one IP address on the switch and records who
+// replies.
 type Holders struct {
 	socket *os.File
 	done   chan struct{}
@@ -22,7 +23,7 @@ type Holders struct {
 	last  time.Time
 }
 
-// HearHolders begins that.
+// StartARPProbe starts probing addr.
 func HearHolders(l *Lab, addr string) (*Holders, error) {
 	h := &Holders{done: make(chan struct{}), last: time.Now()}
 	var card *net.Interface
@@ -62,21 +63,22 @@ func (h *Holders) ask(own net.HardwareAddr, addr net.IP) {
 	}
 }
 
-// Turns are the MAC addresses that have answered, each once for every time that it followed another.
+// Responders returns the MAC addresses that have replied, in order, with consecutive duplicates
+// removed.
 func (h *Holders) Turns() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.Clone(h.turns)
 }
 
-// Silent is for how long nobody has answered.
+// SinceLastReply returns the time since the last reply, or since the start if there was none.
 func (h *Holders) Silent() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return time.Since(h.last)
 }
 
-// Close ends it.
+// Close stops the probe.
 func (h *Holders) Close() {
 	_ = h.socket.Close()
 	<-h.done

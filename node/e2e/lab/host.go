@@ -19,10 +19,10 @@ import (
 	"vmctl/vm/network"
 )
 
-// Host is one machine of the lab: a network namespace, its processes and files.
+// Host is one machine of the lab: a network namespace with its processes and files.
 type Host struct {
-	Groups bool // its agent sees control groups, which `ip netns exec` hides
-	NoJail bool // its QEMU is a script that needs root
+	Groups bool // let the agent see cgroups, which `ip netns exec` hides
+	NoJail bool // disable the sandbox, for a QEMU wrapper that needs root
 
 	lab  *Lab
 	Name string
@@ -31,39 +31,39 @@ type Host struct {
 	dir  string
 	ram  string
 
-	ramSize int64 // of a file system of its own, if it has one
+	ramSize int64 // size of the host's own RAM tmpfs, or 0
 	hugeRAM bool
 
-	config string // file for the agent's next start; empty: none
+	config string // config file for the agent's next start, or ""
 	kernel kernel
-	binary string // vmctl that the host has; empty: the lab's
+	binary string // the host's vmctl; "" means Lab.Binary
 	agent  *exec.Cmd
-	gone   chan struct{} // closed when agent was waited for
+	gone   chan struct{} // closed once agent has been reaped
 
-	// Held while the lab itself is at work in the namespace: a power cut is to end the
-	// host's processes, and not the lab's.
+	// commandMu is read-locked while the lab runs its own commands in the namespace, so that a
+	// power cut kills only the host's processes.
 	working sync.RWMutex
 }
 
-// Dir is where the host's files are; Log its agent's log.
+// Dir returns the directory that holds the host's files.
 func (h *Host) Dir() string { return h.dir }
 
-// LogFile is what the agent wrote to standard error.
+// LogFile returns the path of the file that receives the agent's output.
 func (h *Host) LogFile() string { return h.dir + ".log" }
 
-// Socket is the agent's.
+// Socket returns the path of the agent's API socket.
 func (h *Host) Socket() string { return filepath.Join(h.dir, "r", "vmctl.sock") }
 
-// API is a client of the host's agent.
+// API returns a client for the host's agent.
 func (h *Host) API() *api.Client { return api.NewClient(h.Socket()) }
 
-// PowerOn brings the link up and starts the agent, or the witness on w, and
-// waits until it serves.
+// PowerOn brings the link up, starts the agent (the witness on w) and waits until it serves
+// requests.
 func (h *Host) PowerOn(ctx context.Context) error {
 	return errors.Join(h.link(ctx, "up"), h.StartAgent(ctx))
 }
 
-// StartAgent starts the agent, or the witness on w, and waits until it serves.
+// StartAgent starts the agent (the witness on w) and waits until it serves requests.
 func (h *Host) StartAgent(ctx context.Context) error {
 	if err := h.Launch(); err != nil {
 		return err
@@ -71,7 +71,7 @@ func (h *Host) StartAgent(ctx context.Context) error {
 	return Eventually(ctx, 20*time.Second, h.serves)
 }
 
-// Launch starts the agent, or the witness on w, and does not wait for it.
+// Launch starts the agent (the witness on w) without waiting for it.
 func (h *Host) Launch() error {
 	bootID, err := h.kernel.boot(h.dir + ".boot")
 	if err != nil {
@@ -88,7 +88,7 @@ func (h *Host) Launch() error {
 		}
 	}
 	agent := exec.Command("ip", args...)
-	if h.Groups { // with mounts of its own, or its boot id would be the whole machine's
+	if h.Groups { // needs a mount namespace, or the boot ID would change machine-wide
 		agent = exec.Command("nsenter", append([]string{"--net=/run/netns/" + h.ns, "unshare", "--mount", "--propagation=slave"}, args[3:]...)...)
 	}
 	if err := h.installQEMU(); err != nil {
@@ -99,11 +99,11 @@ func (h *Host) Launch() error {
 	return h.LaunchInstead(agent)
 }
 
-// Upgrade gives the host another vmctl, which counts from the next start of its agent.
+// Upgrade selects the vmctl binary for the next start of the host's agent.
 func (h *Host) Upgrade(binary string) { h.binary = binary }
 
-// LaunchInstead starts something else than our agent. It must enter the host's
-// network namespace by itself, or it does not lose power with the host.
+// LaunchCommand starts a command as the host's agent. The command must enter the host's network
+// namespace itself, or a power cut will not kill it.
 func (h *Host) LaunchInstead(agent *exec.Cmd) error {
 	log, err := os.OpenFile(h.LogFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -121,11 +121,11 @@ func (h *Host) LaunchInstead(agent *exec.Cmd) error {
 	return nil
 }
 
-// bin is where the host has programs of its own.
+// binDir returns the directory of the host's own programs, which comes first in its PATH.
 func (h *Host) bin() string { return h.dir + "-bin" }
 
-// Install gives the host a shell script under the name of a program, as an
-// upgrade does: whoever runs the old one keeps it.
+// Install installs a bash script on the host under a program's name. As in a package upgrade, the
+// file is replaced atomically and running processes keep the old one.
 func (h *Host) Install(name, script string) error {
 	path := filepath.Join(h.bin(), name)
 	if err := os.MkdirAll(h.bin(), 0o755); err != nil {
@@ -137,13 +137,13 @@ func (h *Host) Install(name, script string) error {
 	return os.Rename(path+".new", path)
 }
 
-// Configure gives the agent a config file, from its next start on.
+// Configure replaces the agent's config file. It takes effect at the agent's next start.
 func (h *Host) Configure(text string) error {
 	h.config = h.dir + ".yaml"
 	return os.WriteFile(h.config, []byte(text), 0o600)
 }
 
-// ConfigureMore adds to that.
+// AppendConfig appends text to the agent's existing config file.
 func (h *Host) ConfigureMore(text string) error {
 	before, err := os.ReadFile(h.config)
 	if err != nil {
@@ -152,10 +152,10 @@ func (h *Host) ConfigureMore(text string) error {
 	return h.Configure(string(before) + text)
 }
 
-// Namespace is the host's network namespace; it outlives a power cut.
+// Namespace returns the name of the host's network namespace, which survives a power cut.
 func (h *Host) Namespace() string { return h.ns }
 
-// Gone is closed when the agent that was started last has ended.
+// AgentExited returns a channel that is closed when the most recently started agent has exited.
 func (h *Host) Gone() <-chan struct{} { return h.gone }
 
 func (h *Host) serves() error {
@@ -167,10 +167,10 @@ func (h *Host) serves() error {
 	return err
 }
 
-// Agent is the agent's process.
+// Agent returns the agent's process.
 func (h *Host) Agent() *os.Process { return h.agent.Process }
 
-// KillAgent ends the agent by SIGKILL and waits until it is gone. Guests run on.
+// KillAgent sends SIGKILL to the agent and waits until it has exited. Guests keep running.
 func (h *Host) KillAgent() error {
 	err := h.agent.Process.Kill()
 	<-h.gone
@@ -180,8 +180,8 @@ func (h *Host) KillAgent() error {
 // Signal sends a signal to the agent.
 func (h *Host) Signal(s syscall.Signal) error { return h.agent.Process.Signal(s) }
 
-// PowerCut kills every process of the host and takes its link down, at once.
-// What was on tmpfs is gone, as after a reboot.
+// PowerCut kills every process of the host and takes its link down at the same time. The RAM and
+// runtime directories are cleared, as by a reboot.
 func (h *Host) PowerCut(ctx context.Context) error {
 	if err := h.kill(ctx); err != nil {
 		return err
@@ -191,7 +191,7 @@ func (h *Host) PowerCut(ctx context.Context) error {
 	return errors.Join(h.dropTaps(ctx), h.dropServicePorts(ctx), h.loseRAM(), os.RemoveAll(filepath.Join(h.dir, "r")))
 }
 
-// kill ends all processes of the host, and takes its cable down with the first.
+// kill kills all processes of the host, and takes the link down after the first round of signals.
 func (h *Host) kill(ctx context.Context) (failed error) {
 	h.working.Lock()
 	defer h.working.Unlock()
@@ -214,8 +214,8 @@ func (h *Host) kill(ctx context.Context) (failed error) {
 	return failed
 }
 
-// dropTaps removes what tap devices there are: none outlives a power cut. Those
-// of a QEMU that has just ended may go by themselves meanwhile.
+// dropTaps deletes the host's tap devices, which would not survive a real power cut. It retries,
+// because the taps of a QEMU that just exited may disappear concurrently.
 func (h *Host) dropTaps(ctx context.Context) error {
 	return Eventually(ctx, 2*time.Second, func() error {
 		taps, err := h.Taps(ctx)
@@ -241,8 +241,8 @@ func (h *Host) dropServicePorts(ctx context.Context) error {
 	})
 }
 
-// QEMU is the pid of the QEMU that has the guest here, 0 if there is none or it
-// only waits to take it.
+// ActiveQEMUPID returns the PID of the guest's QEMU on this host, or 0 if there is none or it is a
+// standby.
 func (h *Host) QEMU(ctx context.Context, uuid string) int {
 	if h.Waits(ctx, uuid) {
 		return 0
@@ -250,7 +250,8 @@ func (h *Host) QEMU(ctx context.Context, uuid string) int {
 	return h.Process(ctx, uuid)
 }
 
-// Process is the pid of any QEMU of the guest here.
+// QEMUPID returns the PID of the guest's QEMU on this host, even if it is a standby, or 0 if there
+// is none.
 func (h *Host) Process(_ context.Context, uuid string) int {
 	pids, err := h.pids(nil)
 	if err != nil {
@@ -269,7 +270,8 @@ func (h *Host) qemuAmong(pids []int, uuid string) int {
 	return 0
 }
 
-// CLI runs vmctl against the host's agent and returns standard output.
+// CLI runs vmctl against the host's agent and returns its standard output. An error includes the
+// standard error output.
 func (h *Host) CLI(ctx context.Context, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, h.lab.Binary, append([]string{"--socket", h.Socket()}, args...)...)
 	var stderr bytes.Buffer
@@ -281,14 +283,14 @@ func (h *Host) CLI(ctx context.Context, args ...string) (string, error) {
 	return string(out), nil
 }
 
-// Vmctl runs the binary in the host's network, as a second agent would be.
+// VmctlInNamespace runs vmctl in the host's network namespace, for example to start a second agent.
 func (h *Host) Vmctl(ctx context.Context, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	return h.inside(ctx, append([]string{h.lab.Binary}, args...)...)
 }
 
-// inside runs a command in the host's namespace.
+// runInNamespace runs a command in the host's network namespace.
 func (h *Host) inside(ctx context.Context, args ...string) error {
 	out, err := exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", h.ns}, args...)...).CombinedOutput()
 	if err != nil {

@@ -2,11 +2,11 @@ package lab
 
 import "os"
 
-// kernel is what a host's processes tell one boot from the next by.
+// kernel simulates a host's boot ID, by which its processes tell one boot from the next.
 type kernel struct{ running bool }
 
-// boot gives a host that had no power a new boot id, and returns the file that stands
-// for the kernel's.
+// boot writes a new boot ID to path if the host was powered off. It returns path, which is mounted
+// over the real kernel's boot_id.
 func (k *kernel) boot(path string) (string, error) {
 	if k.running {
 		return path, nil

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// Addresses of the lab's network.
+// Addresses and ports of the lab's network.
 const (
 	SwitchAddr = "10.77.0.1"
 	GuestAddr  = "10.77.0.50"
@@ -25,20 +25,20 @@ const (
 
 var hostAddrs = map[string]string{"a": "10.77.0.11", "b": "10.77.0.12", "w": "10.77.0.13"}
 
-// Lab is two hosts, a, b, and a witness, w, on one switch.
+// Lab is two hosts, a and b, and a witness, w, connected to one switch.
 type Lab struct {
 	ID      string
-	Dir     string // everything on disk
-	Binary  string // vmctl
-	Accel   string // of the hosts; empty: tcg
+	Dir     string // root of the lab's files on disk
+	Binary  string // path of vmctl
+	Accel   string // the hosts' accelerator; "" means tcg
 	A, B, W *Host
 	Log     func(format string, args ...any)
 
 	janitor *exec.Cmd
-	alive   *os.File // its end closes when this process dies
+	alive   *os.File // pipe to the janitor, closed when this process dies
 }
 
-// New lays the network. Binary is the vmctl to run.
+// New creates a lab's network with all hosts powered off. binary is the vmctl that they run.
 func New(ctx context.Context, binary string, log func(string, ...any)) (_ *Lab, err error) {
 	id := make([]byte, 3)
 	if _, err := rand.Read(id); err != nil {
@@ -98,8 +98,8 @@ func (l *Lab) wire(ctx context.Context) error {
 
 func (l *Lab) hosts() []*Host { return []*Host{l.A, l.B, l.W} }
 
-// startJanitor starts a process that cleans up when this one is gone, however
-// it ended.
+// startJanitor starts a process that removes the lab when Close is called or this process exits for
+// any reason.
 func (l *Lab) startJanitor() error {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -133,7 +133,7 @@ rm -rf "$2" "/dev/shm/$1a" "/dev/shm/$1b" "/dev/shm/$1w"`
 	return r.Close()
 }
 
-// Close removes the lab and everything that runs in it.
+// Close removes the lab and kills everything that runs in it.
 func (l *Lab) Close() error {
 	if l.alive == nil {
 		return nil
@@ -143,7 +143,7 @@ func (l *Lab) Close() error {
 	return errors.Join(err, l.janitor.Wait())
 }
 
-// Form starts witness and agents and makes them one cluster.
+// FormCluster powers on all three hosts and joins them into one cluster.
 func (l *Lab) Form(ctx context.Context) error {
 	for _, h := range l.hosts() {
 		if err := h.PowerOn(ctx); err != nil {
@@ -173,12 +173,12 @@ func (l *Lab) AddWitness(ctx context.Context) error {
 	return err
 }
 
-// Cut drops everything between two hosts, both ways; Heal lets it through.
+// Partition drops all packets between two hosts, in both directions, until Heal is called.
 func (l *Lab) Cut(ctx context.Context, x, y *Host) error {
 	return errors.Join(x.drop(ctx, y), y.drop(ctx, x))
 }
 
-// Heal ends all cuts, slow links and full disks.
+// Heal removes all partitions, bandwidth limits and ballast files, and brings all links up.
 func (l *Lab) Heal(ctx context.Context) error {
 	var failed error
 	for _, h := range l.hosts() {
@@ -187,13 +187,13 @@ func (l *Lab) Heal(ctx context.Context) error {
 	return failed
 }
 
-// Eventually calls test until it returns nil or the bound is over, and returns
-// its last error.
+// Eventually polls condition until it returns nil, the timeout expires or ctx is done, and returns
+// the last result.
 func Eventually(ctx context.Context, bound time.Duration, test func() error) error {
 	return eventually(ctx, 100*time.Millisecond, bound, test)
 }
 
-// soon is how often it is looked for what is timed, and asks no agent.
+// fastPollInterval is used for waits whose duration is measured and that do not query an agent.
 const soon = 10 * time.Millisecond
 
 func eventually(ctx context.Context, every, bound time.Duration, test func() error) error {

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Tail is the last lines of a file.
+// Tail returns the last lines of a file, or the error text if the file cannot be read.
 func Tail(path string, lines int) string {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -17,13 +17,14 @@ func Tail(path string, lines int) string {
 	return LastLines(data, lines)
 }
 
-// LastLines are the last lines of a text.
+// LastLines returns the last lines of a text.
 func LastLines(text []byte, lines int) string {
 	all := strings.SplitAfter(string(text), "\n")
 	return strings.Join(all[max(0, len(all)-lines-1):], "")
 }
 
-// Since are the bytes of a file from an offset on, none if it is shorter.
+// ReadFileFrom returns a file's content from offset on, which is empty if the file is shorter. If
+// the file cannot be read, it returns the error text.
 func Since(path string, offset int64) []byte {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -32,21 +33,21 @@ func Since(path string, offset int64) []byte {
 	return data[min(offset, int64(len(data))):]
 }
 
-// Contains says whether a file has a word in it.
+// FileContains reports whether a file contains text.
 func Contains(path, word string) bool {
 	data, err := os.ReadFile(path)
 	return err == nil && bytes.Contains(data, []byte(word))
 }
 
-// listens says whether somebody listens on a TCP port in a process's network. Nobody
-// is bothered by a connection.
+// checkListening fails unless a socket listens on the TCP port in the network namespace of pid. It
+// reads /proc so that the server sees no connection.
 func listens(pid, port int) error {
 	for _, table := range []string{"tcp", "tcp6"} {
 		data, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/%s", pid, table))
 		if err != nil {
 			return err
 		}
-		for line := range strings.Lines(string(data)) { // proc_net_tcp: number, local and remote address, state
+		for line := range strings.Lines(string(data)) { // proc_net_tcp: index, local address, remote address, state
 			const listen = "0A"
 			f := strings.Fields(line)
 			if len(f) > 3 && strings.HasSuffix(f[1], fmt.Sprintf(":%04X", port)) && f[3] == listen {
@@ -57,7 +58,7 @@ func listens(pid, port int) error {
 	return fmt.Errorf("nobody listens on port %d", port)
 }
 
-// Parent is the parent of a process.
+// ParentPID returns the PID of a process's parent.
 func Parent(pid int) (int, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {

@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Recorder watches from outside that never two QEMUs execute the guest: by the
-// guest's own UDP records, told apart by the switch's port they come through,
-// and by the processor time of the guest's vCPU threads on both hosts.
+// Recorder detects split brain from outside: two QEMUs must never execute the guest at once. It
+// watches the UDP status records that the guest sends, attributed to a host by switch port, and the
+// CPU time of the guest's vCPU threads on both hosts.
 type Recorder struct {
 	hosts  []*watched
 	cancel context.CancelFunc
@@ -20,30 +20,30 @@ type Recorder struct {
 
 	mu       sync.Mutex
 	last     Proof
-	node     string    // through which the last record came
-	heard    time.Time // when
-	stints   []Stint   // in order
-	overlaps []string  // what must not be
-	started  []string  // what was not, though vCPU threads ran on both hosts
-	rewinds  int       // how often the guest may still go back: its user restores it
-	heardOf  []mark    // every record
+	node     string    // host that sent the last record
+	heard    time.Time // when the last record arrived
+	stints   []Stint   // oldest first
+	overlaps []string  // split brain, corruption or unexpected rewinds
+	started  []string  // vCPU time on both hosts that was not split brain
+	rewinds  int       // rewinds still allowed by AllowRewind
+	heardOf  []mark    // one entry per record
 }
 
-// mark is when a counter was heard.
+// receipt is the arrival time and counter of one record.
 type mark struct {
 	at      time.Time
 	counter uint64
 }
 
-// Stint is a time in which one host ran the guest.
+// Stint is a period in which one host ran the guest without a reboot or a restore.
 type Stint struct {
 	Node        string
 	First, Last time.Time
-	From, To    uint64 // counters
+	From, To    uint64 // first and last counter
 	Token       string
 }
 
-// Record begins to watch a guest.
+// StartRecorder starts watching a guest.
 func (l *Lab) Record(ctx context.Context, uuid string) (*Recorder, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	r := &Recorder{cancel: cancel, hosts: []*watched{l.A.watch(uuid), l.B.watch(uuid)}}
@@ -59,7 +59,7 @@ func (l *Lab) Record(ctx context.Context, uuid string) (*Recorder, error) {
 	return r, nil
 }
 
-// listen takes the guest's records that come in through one port.
+// listen receives the guest's records from one switch port.
 func (r *Recorder) listen(ctx context.Context, fd int, node string) {
 	defer unix.Close(fd)
 	packet := make([]byte, 4096)
@@ -80,9 +80,9 @@ func (r *Recorder) listen(ctx context.Context, fd int, node string) {
 	}
 }
 
-// note takes one record. A record through another port than the last begins a
-// stint there; the hosts must take turns, with the same token unless the guest
-// was booted anew.
+// addRecord processes one record. A new stint begins when the host or the boot token changes, or
+// with an allowed rewind. It is a violation if the guest reports corruption, if records from both
+// hosts interleave, or if the counter decreases within a stint.
 func (r *Recorder) note(node string, proof Proof) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -111,11 +111,11 @@ func (r *Recorder) note(node string, proof Proof) {
 	r.last, r.node, r.heard = proof, node, now
 }
 
-// sampleEvery is how often vCPU threads are looked at. Hosts that take turns by
-// the rules are at least four times as far apart.
+// sampleInterval is the time between samples of the vCPU threads. In a correct change of owner, at
+// least four intervals pass between execution on one host and on the other.
 const sampleEvery = 20 * time.Millisecond
 
-// sample watches the processor time of the vCPU threads on both hosts.
+// sample watches the CPU time of the vCPU threads on both hosts until ctx is done.
 func (r *Recorder) sample(ctx context.Context) {
 	seen := map[string]moment{}
 	ticker := time.NewTicker(sampleEvery)
@@ -134,7 +134,8 @@ func (r *Recorder) sample(ctx context.Context) {
 		}
 		busy := []look{}
 		for _, h := range r.hosts {
-			// While one is there no other counts: then its own end is all to look for.
+			// Scanning processes is expensive. Apart from a periodic rescan, scan only when the
+			// known QEMU has exited, or when there is none and one may have been launched.
 			if pid := pids[h.name]; round%relook == 0 || pid == 0 && h.launched() || pid != 0 && round%5 == 0 && ended(pid) {
 				pids[h.name] = h.process(ctx)
 			}
@@ -150,33 +151,34 @@ func (r *Recorder) sample(ctx context.Context) {
 	}
 }
 
-// leap is how many steps of work a guest does not do between two records.
+// maxCounterJump is the largest counter increase between two records that counts as normal progress
+// rather than as a restore of a later state.
 const leap = 20
 
-// MayRewind allows the guest to go back, or on to a later state, once: what comes then is a
-// stint of its own.
+// AllowRewind permits one jump of the guest to an earlier or later state, as caused by a restore.
+// The jump begins a new stint.
 func (r *Recorder) MayRewind() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.rewinds++
 }
 
-// Last is the newest record, the host it came through, and when.
+// Last returns the latest record, the host that sent it and its arrival time.
 func (r *Recorder) Last() (Proof, string, time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.last, r.node, r.heard
 }
 
-// Records is how many records were heard.
+// RecordCount returns the number of records received.
 func (r *Recorder) Records() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.heardOf)
 }
 
-// Disorder names the records that came twice or behind a later one, through whichever host,
-// after the first so many. Gaps are none: UDP loses what was held.
+// OutOfOrder describes the duplicated and reordered records from either host, ignoring the given
+// number of initial records. Gaps are not reported, because buffered UDP output may be lost.
 func (r *Recorder) Disorder(after int) (wrong []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -188,8 +190,8 @@ func (r *Recorder) Disorder(after int) (wrong []string) {
 	return wrong
 }
 
-// CounterAt is the newest counter that was heard by then: whatever state the
-// guest was saved in at that time or later has at least this.
+// CounterAt returns the latest counter received by the given time. Any guest state saved at or
+// after that time has at least this counter.
 func (r *Recorder) CounterAt(at time.Time) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -201,22 +203,22 @@ func (r *Recorder) CounterAt(at time.Time) uint64 {
 	return 0
 }
 
-// Stints are the times in which hosts ran the guest.
+// Stints returns the stints so far, oldest first.
 func (r *Recorder) Stints() []Stint {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]Stint(nil), r.stints...)
 }
 
-// Started is where vCPU threads ran on both hosts, but on one of them in a QEMU
-// that has not executed the guest: why stands in it.
+// BenignOverlaps describes the samples in which vCPU threads used CPU time on both hosts although
+// one of the QEMUs had not executed the guest. Each entry gives the reason.
 func (r *Recorder) Started() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]string(nil), r.started...)
 }
 
-// Stop ends the watch and returns everything that must not have been.
+// Stop stops the recorder and returns the violations that it found.
 func (r *Recorder) Stop() []string {
 	r.cancel()
 	r.tasks.Wait()
@@ -225,8 +227,7 @@ func (r *Recorder) Stop() []string {
 	return r.overlaps
 }
 
-// WaitOn waits until the guest's records come through a host and returns the
-// first stint there that began after a time.
+// WaitForStint waits for the first stint on node that began after the given time, and returns it.
 func (r *Recorder) WaitOn(ctx context.Context, node string, after time.Time, bound time.Duration) (Stint, error) {
 	var found Stint
 	err := eventually(ctx, soon, bound, func() error {

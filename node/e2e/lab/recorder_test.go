@@ -2,7 +2,8 @@ package lab
 
 import "testing"
 
-// What a recorder does not see, no test of the product can find.
+// TestRecorderFindsViolations checks which sequences of records count as violations. No end-to-end
+// test can find a violation that the recorder misses.
 func TestRecorderSees(t *testing.T) {
 	type record struct {
 		node, token string

@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 )
 
-// Release is the commit of a version that users have. Later versions open its stored data
-// and work in a pair with it.
+// Release is the commit of a released version. Later versions must open its stored data and
+// interoperate with it as a peer.
 type Release string
 
 // The released versions, oldest first.
@@ -43,7 +43,8 @@ func (r Release) File(ctx context.Context, root, path string) ([]byte, error) {
 
 const needsHistory = "the tests need a clone with its history (git fetch --unshallow)"
 
-// build runs a script in the release's sources. The script writes the file $4.
+// build runs script in a copy of the release's sources, unless the result is cached. The script
+// must write the file $4.
 func (r Release) build(ctx context.Context, root, name, script string) (string, error) {
 	root, err := filepath.Abs(root)
 	if err != nil {
@@ -64,7 +65,8 @@ func (r Release) build(ctx context.Context, root, name, script string) (string, 
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return "", err
 	}
-	// Several test binaries may build at once, so each renames a file of its own.
+	// Several test binaries may build at once, so each writes its own file and renames it into
+	// place.
 	partial := fmt.Sprintf("%s.%d", path, os.Getpid())
 	script = `git -C "$1" archive "$2" | tar -x -C "$3" && cd "$3" && ` + script
 	cmd := exec.CommandContext(ctx, "bash", "-o", "pipefail", "-c", script, "build", root, string(r), dir, partial)

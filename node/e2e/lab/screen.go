@@ -9,13 +9,13 @@ import (
 	"net"
 )
 
-// Screen is what a guest's screen shows: 32 bits a pixel, row by row.
+// Screen is a screenshot of a guest, row by row at 32 bits per pixel.
 type Screen struct {
 	Width, Height int
 	Pixels        []byte
 }
 
-// Colours is how many there are on it.
+// ColourCount returns the number of distinct colours on the screen.
 func (s Screen) Colours() int {
 	seen := map[[4]byte]bool{}
 	for at := 0; at+4 <= len(s.Pixels); at += 4 {
@@ -24,8 +24,8 @@ func (s Screen) Colours() int {
 	return len(seen)
 }
 
-// LookAt connects to a VNC socket, as a viewer does, and reads the whole screen
-// (RFC 6143; no password, raw pixels).
+// CaptureScreen connects to a VNC socket as a viewer and reads the whole framebuffer (RFC 6143, no
+// authentication, raw encoding).
 func LookAt(ctx context.Context, socket string) (s Screen, err error) {
 	var dialer net.Dialer
 	conn, err := dialer.DialContext(ctx, "unix", socket)
@@ -56,17 +56,17 @@ func readScreen(conn net.Conn) (s Screen, err error) {
 	word := func() int { return int(binary.BigEndian.Uint16(read(2))) }
 	hello := read(12)
 	write(hello...)
-	read(int(read(1)[0])) // kinds of security
-	write(1)              // none
-	read(4)               // it is taken
-	write(1)              // others may look too
+	read(int(read(1)[0])) // security types
+	write(1)              // security type None
+	read(4)               // SecurityResult
+	write(1)              // ClientInit: shared session
 	s.Width, s.Height = word(), word()
 	format := read(16)
-	read(int(binary.BigEndian.Uint32(read(4)))) // a name
+	read(int(binary.BigEndian.Uint32(read(4)))) // desktop name
 	if err == nil && format[0] != 32 {
 		err = fmt.Errorf("%d bits a pixel", format[0])
 	}
-	write(2, 0, 0, 1, 0, 0, 0, 0) // raw pixels only
+	write(2, 0, 0, 1, 0, 0, 0, 0) // SetEncodings: raw only
 	write(3, 0, 0, 0, 0, 0, byte(s.Width>>8), byte(s.Width), byte(s.Height>>8), byte(s.Height))
 	s.Pixels = make([]byte, s.Width*s.Height*4)
 	for left := s.Width * s.Height; left > 0 && err == nil; {

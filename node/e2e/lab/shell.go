@@ -12,13 +12,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Shell is a test guest that does only what is typed on its serial line.
+// Shell is a test guest that runs no workload, only a shell on its serial console.
 type Shell struct {
-	Host       *Host // on which it runs
+	Host       *Host // where the guest runs
 	Name, UUID string
 }
 
-// NewShell makes and starts one that has the cards of its flags, the first with this address.
+// NewShell creates and starts a Shell guest and waits for its prompt. The guest has the NICs given
+// in flags, and the first NIC gets address.
 func NewShell(ctx context.Context, h *Host, name, address string, files GuestFiles, flags ...string) (*Shell, error) {
 	line := strings.Replace(KernelLine(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
 	args := []string{"vm", "create", name, "--memory", "128M", "--kernel", files.Kernel, "--initrd", files.Initrd, "--append", line, "--start"}
@@ -47,7 +48,8 @@ func (s *Shell) between(ctx context.Context, first, last string) (said string, e
 	return strings.Join(strings.Fields(said), " "), err
 }
 
-// Run types a command, and gives the words that it wrote.
+// Run runs a command in the guest and returns its output, with each run of white space collapsed to
+// one space.
 func (s *Shell) Run(ctx context.Context, command string) (string, error) {
 	var line io.ReadWriteCloser
 	if err := Eventually(ctx, 10*time.Second, func() (err error) { line, err = s.Host.API().Console(ctx, s.Name); return err }); err != nil {
@@ -63,7 +65,7 @@ func (s *Shell) Run(ctx context.Context, command string) (string, error) {
 	return s.between(ctx, mark+"[", mark+"]")
 }
 
-// Says types a command until it writes these words.
+// Expect repeats a command, for up to a minute, until its output equals want.
 func (s *Shell) Says(ctx context.Context, command, want string) error {
 	return Eventually(ctx, time.Minute, func() error {
 		said, err := s.Run(ctx, command)
@@ -74,11 +76,11 @@ func (s *Shell) Says(ctx context.Context, command, want string) error {
 	})
 }
 
-// Busy is how many processors a process takes over a time.
+// CPUUsage returns the average number of CPUs that a process uses over the next span.
 func Busy(pid int, span time.Duration) float64 {
 	taken := func() int64 {
 		var t unix.Timespec
-		_ = unix.ClockGettime(int32(^pid<<3|2), &t) // its own clock; one that is gone takes nothing
+		_ = unix.ClockGettime(int32(^pid<<3|2), &t) // the process's CPU clock; 0 if it has exited
 		return t.Nano()
 	}
 	began, before := time.Now(), taken()

@@ -8,11 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// RecordAddr is where a guest sends its records.
+// RecordAddr returns the UDP address to which a guest sends its records.
 func RecordAddr() string { return fmt.Sprintf("%s:%d", SwitchAddr, recordPort) }
 
-// FirstWord calls do, in which the guest on a host falls silent and comes back, and says when its
-// first record was heard then: the one after the longest silence.
+// FirstRecordAfterGap calls do, which must interrupt and resume the guest on h. It returns the
+// arrival time of the record that followed the longest gap.
 func (l *Lab) FirstWord(ctx context.Context, h *Host, bound time.Duration, do func() error) (first time.Time, err error) {
 	fd, err := l.sniff("p" + h.Name)
 	if err != nil {

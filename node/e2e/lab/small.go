@@ -9,29 +9,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SmallDisk gives the host a file system of its own for its state, of so many
-// bytes, before its first start. It is a tmpfs, which a power cut leaves alone.
+// MountSmallDisk mounts a tmpfs of size bytes on the host's state directory. It must be called
+// before the host first starts. The tmpfs survives a power cut.
 func (h *Host) SmallDisk(size int64) error { return h.mountSmall(h.StateDir(), size) }
 
-// SmallRAM does so for its guests' memory, which a power cut empties.
+// MountSmallRAM mounts a tmpfs of size bytes on the host's RAM directory. It must be called before
+// the host first starts. A power cut empties the tmpfs.
 func (h *Host) SmallRAM(size int64) error {
 	h.ramSize = size
 	return h.mountSmall(h.ram, size)
 }
 
-// HugeRAM is SmallRAM with transparent huge pages, like the tmpfs that an agent mounts for itself.
+// MountHugePageRAM is MountSmallRAM with transparent huge pages, like the tmpfs that an agent
+// mounts for itself.
 func (h *Host) HugeRAM(size int64) error {
 	h.hugeRAM = true
 	return h.SmallRAM(size)
 }
 
-// HugeRAM gives both hosts a tmpfs with huge pages, for guests with so much RAM in all.
+// MountHugePageRAM gives both hosts a tmpfs with huge pages, sized for guests with guestRAM bytes
+// of RAM in total.
 func (l *Lab) HugeRAM(guests int64) error {
 	return errors.Join(l.A.HugeRAM(2*guests+1<<30), l.B.HugeRAM(2*guests+1<<30))
 }
 
-// SmallDir gives a host another one, of so many bytes, for whatever a test moves there. It
-// too is to be there before the first start.
+// MountSmallDir mounts a tmpfs of size bytes on the subdirectory "small" of the host, for example
+// as a target of disk relocation. It must be called before the host first starts.
 func SmallDir(h *Host, size int64) error { return h.mountSmall(filepath.Join(h.dir, "small"), size) }
 
 func (h *Host) mountSmall(dir string, size int64) error {
@@ -48,7 +51,7 @@ func (h *Host) mountSmall(dir string, size int64) error {
 	return nil
 }
 
-// loseRAM is what a power cut does to the memory.
+// clearRAM empties the RAM directory, as a power cut does.
 func (h *Host) loseRAM() error {
 	if h.ramSize == 0 {
 		return os.RemoveAll(h.ram)
@@ -59,13 +62,13 @@ func (h *Host) loseRAM() error {
 	return h.mountSmall(h.ram, h.ramSize)
 }
 
-// FillDisk takes all the room on the host's small disk; Free gives it back.
+// FillDisk uses up all free space on the host's small disk until RemoveBallast is called.
 func (h *Host) FillDisk() error { return h.fill(h.StateDir()) }
 
-// FillRAM takes all the room for its guests' memory; Free gives it back.
+// FillRAM uses up all free space in the host's RAM directory until RemoveBallast is called.
 func (h *Host) FillRAM() error { return h.fill(h.ram) }
 
-// LeaveRAM takes all but so many bytes of the room for its guests' memory.
+// FillRAMExcept is like FillRAM but leaves the given number of bytes free.
 func (h *Host) LeaveRAM(bytes int64) error {
 	if err := h.FillRAM(); err != nil {
 		return err
@@ -90,7 +93,7 @@ func (h *Host) fill(dir string) error {
 	if dir == h.ram && h.ramSize == 0 || fs.Type != unix.TMPFS_MAGIC {
 		return fmt.Errorf("host %s has no file system of its own to fill at %s", h.Name, dir)
 	}
-	// What room there is changes as the guest writes.
+	// The free space changes as the guest writes, so retry on ENOSPC.
 	for fs.Bavail > 0 {
 		err := unix.Fallocate(int(file.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize)
 		if err == nil {
@@ -106,7 +109,7 @@ func (h *Host) fill(dir string) error {
 	return nil
 }
 
-// Free ends FillDisk and FillRAM.
+// RemoveBallast frees the space taken by FillDisk and FillRAM.
 func (h *Host) Free() error {
 	var failed error
 	for _, dir := range []string{h.StateDir(), h.ram} {

@@ -20,9 +20,9 @@ func (l *Lab) sniff(port string) (fd int, err error) {
 	return fd, err
 }
 
-// sniffer opens a packet socket on one network device: for all protocols, since a
-// bridge takes its ports' packets before a socket for one protocol sees them. It
-// is made for none: until it is bound it would hear every device.
+// openSniffer opens a packet socket on one network device. The socket is bound to all protocols,
+// because a bridge consumes its ports' packets before a socket for a single protocol sees them. It
+// is created with protocol 0, or it would receive from every device until it is bound.
 func sniffer(index int) (fd int, err error) {
 	if fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0); err != nil {
 		return -1, fmt.Errorf("open a packet socket: %w", err)
@@ -40,7 +40,8 @@ func sniffer(index int) (fd int, err error) {
 	return fd, nil
 }
 
-// onlyUDP drops everything but UDP over IPv4: replication fills the same ports.
+// udpFilter returns a BPF program that accepts only UDP over IPv4, because replication traffic
+// floods the same switch ports.
 func onlyUDP() *unix.SockFprog {
 	load := func(code uint16, at uint32) unix.SockFilter {
 		return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_ABS | code, K: at}
@@ -59,7 +60,8 @@ func onlyUDP() *unix.SockFprog {
 
 func htons(v uint16) uint16 { return v<<8 | v>>8 }
 
-// recordOf takes the UDP payload out of an Ethernet frame to the record port.
+// recordPayload returns the UDP payload of an Ethernet frame addressed to recordPort, or nil for
+// any other frame.
 func recordOf(frame []byte) []byte {
 	const ethernet = 14
 	if len(frame) < ethernet+20+8 || frame[12] != 8 || frame[13] != 0 || frame[ethernet]>>4 != 4 || frame[ethernet+9] != unix.IPPROTO_UDP {

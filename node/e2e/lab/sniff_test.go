@@ -11,8 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A sniffer of one port never hears another, not even before it is ready: records
-// would seem to come from a host that has no guest.
+// TestSnifferReceivesOnlyItsPort checks that a sniffer never receives packets of another port, even
+// while it is being set up. Otherwise records would seem to come from a host that does not run the
+// guest.
 func TestSnifferHearsItsPort(t *testing.T) {
 	ns := fmt.Sprintf("vl-sniff-%d", os.Getpid())
 	t.Cleanup(func() { _ = runScript(context.Background(), []string{"ip netns del " + ns}) })
@@ -32,7 +33,7 @@ func TestSnifferHearsItsPort(t *testing.T) {
 				case <-stop:
 					return nil
 				default:
-					_, _ = c.Write([]byte("{}")) // nobody listens there
+					_, _ = c.Write([]byte("{}")) // errors are expected: there is no listener
 				}
 			}
 		})

@@ -12,9 +12,9 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// SpoilCheckpoint makes the device state of the newest checkpoint on this host
-// one that no QEMU loads, as a QEMU that saves garbage would have: all checksums
-// are right. The host's agent must not run.
+// CorruptCheckpoint overwrites the device state of the latest checkpoint on this host so that no
+// QEMU can load it, and returns the checkpoint's sequence number. All checksums stay valid, as if
+// QEMU had saved garbage. The host's agent must not be running.
 func (h *Host) SpoilCheckpoint(uuid string) (sequence uint64, err error) {
 	const magic = "vmctl replica 1\n"
 	path := filepath.Join(h.StateDir(), "guests", uuid, "replica", "checkpoint")
@@ -41,7 +41,7 @@ func (h *Host) SpoilCheckpoint(uuid string) (sequence uint64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	copy(blob[64:], bytes.Repeat([]byte{0xee}, len(blob))) // a part of it might be some device's memory, which loads
+	copy(blob[64:], bytes.Repeat([]byte{0xee}, len(blob))) // partial damage might hit only device memory, which still loads
 	sum := sha256.Sum256(blob)
 	end["blob_sum"] = sum[:]
 	body, err := msgpack.Marshal(record)

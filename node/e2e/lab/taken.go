@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// MemoryTaken is how many bytes a process has of its own and shares, and the host's cache has of a file.
-// No control group is asked.
+// MemoryUsage returns the anonymous and shared resident memory of a process plus the page cache
+// used by the file at path, in bytes. It does not rely on cgroup accounting.
 func MemoryTaken(pid int, path string) (taken int64, err error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {

@@ -12,41 +12,41 @@ import (
 	"time"
 )
 
-// thread is a vCPU thread: files of /proc that are read again and again, for opening
-// them costs more than that. Without its thread there is nothing to read in them.
+// vcpuThread holds the /proc files of one vCPU thread. They stay open because opening costs more
+// than reading. Reads return nothing once the thread has exited.
 type thread struct{ schedstat, stat *os.File }
 
-// moment is what the recorder sees of a QEMU's vCPU threads in one look.
+// vcpuSample is one observation of a QEMU's vCPU threads.
 type moment struct {
 	pid  int
-	ns   uint64 // processor time they have used
+	ns   uint64 // total CPU time of the threads
 	halt halt
 }
 
-// halt is why vCPU threads cannot execute the guest; running if they can.
+// vcpuState tells whether vCPU threads can execute the guest, and if not, why.
 type halt int
 
 const (
 	running halt = iota
-	stopped      // by a signal; only another, SIGCONT or a fatal one, ends it
-	ending       // killed: a thread never comes back from there to what it executed
+	stopped      // by a signal, until SIGCONT or a fatal signal
+	ending       // killed; the thread never returns to guest code
 )
 
-// used says whether vCPU threads used processor time since an earlier look: more
-// than waking up for a moment takes.
+// usedCPUSince reports whether the vCPU threads used more CPU time since an earlier sample than a
+// brief wake-up takes.
 func (m moment) used(before moment) bool {
 	return m.pid != 0 && m.pid == before.pid && m.ns > before.ns+uint64(time.Millisecond)
 }
 
-// ended says that what was used since an earlier look was used to end: the threads
-// were stopped or ending before, and are ending now. The last of them gives the
-// guest's memory back, which takes 40 to 50 ms for 128 MB. (That a stopped QEMU
-// which is killed executes nothing more is tested in vm/guard.)
+// onlyExitedSince reports whether the CPU time since an earlier sample was spent exiting: the
+// threads were stopped or exiting then, and are exiting now. The last thread frees the guest's
+// memory, which takes 40 to 50 ms for 128 MB. A test in vm/guard shows that a stopped QEMU executes
+// nothing more when it is killed.
 func (m moment) ended(before moment) bool {
 	return m.halt == ending && before.halt != running
 }
 
-// sees is what is to be seen of QEMU pid now.
+// sampleVCPUs returns the current state and CPU time of the vCPU threads of QEMU pid.
 func (w *watched) sees(pid int) moment {
 	if w.of != pid || w.reads%relook == 0 || len(w.vcpus) == 0 {
 		w.close()
@@ -63,8 +63,8 @@ func (w *watched) sees(pid int) moment {
 			m.ns += ns
 		}
 	}
-	// The time comes first: a thread that is ending after it used the time was
-	// not let run again in between.
+	// Read the state after the CPU time: a thread that is exiting after it used the time was not
+	// resumed in between.
 	killed := false
 	for i, t := range w.vcpus {
 		n, err := t.stat.ReadAt(text, 0)
@@ -77,15 +77,15 @@ func (w *watched) sees(pid int) moment {
 		}
 		killed = killed || err == nil && h == ending
 	}
-	// A kill is every thread's at once. One that has taken it, and has not got to say
-	// that it is exiting, looks like one that runs.
+	// A kill applies to all threads at once. A thread that has dequeued the signal but not yet set
+	// PF_EXITING looks as if it were running.
 	if killed {
 		m.halt = ending
 	}
 	return m
 }
 
-// close ends looking at the vCPU threads, until they are seen again.
+// close closes the threads' /proc files. The next sample reopens them.
 func (w *watched) close() {
 	for _, t := range w.vcpus {
 		t.schedstat.Close()
@@ -94,12 +94,13 @@ func (w *watched) close() {
 	w.vcpus = nil
 }
 
-// haltOf reads /proc/PID/task/TID/stat (proc_pid_stat(5)); a thread without one is gone.
+// parseVCPUState parses /proc/PID/task/TID/stat (proc_pid_stat(5)). A read error means that the
+// thread has exited.
 func haltOf(stat []byte, err error) halt {
 	const (
 		exiting = 0x4                              // PF_EXITING, include/linux/sched.h
-		killed  = 1 << (uint(syscall.SIGKILL) - 1) // a fatal signal is SIGKILL to each thread
-		flags   = 9 - 3                            // fields, counted from the one after the name
+		killed  = 1 << (uint(syscall.SIGKILL) - 1) // a fatal signal appears as SIGKILL on each thread
+		flags   = 9 - 3                            // field indexes, counted from the field after comm
 		pending = 31 - 3
 	)
 	if err != nil {
@@ -149,7 +150,7 @@ func vcpusOf(pid int) (threads []thread) {
 	return threads
 }
 
-// ended says whether a process is gone, or only waits to be reaped.
+// hasExited reports whether a process is gone or a zombie.
 func ended(pid int) bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	return err != nil || bytes.Contains(stat, []byte(") Z "))

@@ -8,24 +8,24 @@ import (
 	"time"
 )
 
-// The recorder looks at both hosts fifty times a second, in each of several labs
-// at a time: what it can know from the last look it does not ask the kernel again.
+// The recorder samples both hosts 50 times a second, in several labs at once, so it caches what it
+// can between samples.
 
-// relook is how many looks of its own a host's sight relies on what it has seen.
+// cacheLifetime is the number of uses after which cached process and thread lists are rebuilt.
 const relook = 50
 
-// watched is one host as the recorder looks at it. It is one goroutine's.
+// watchedHost is the recorder's view of one host. Only one goroutine may use it.
 type watched struct {
 	name    string
-	process func(context.Context) int // of the guest's QEMU, 0: none
-	runs    func(pid int) string      // the record of when a QEMU let the guest run
-	records string                    // the directory of these records; empty: none is known of
+	process func(context.Context) int // returns the PID of the guest's QEMU, or 0
+	runs    func(pid int) string      // returns the path of a QEMU's trace
+	records string                    // directory of the traces, or "" if unknown
 
-	newest time.Time // when a record was made there last, as far as was seen
-	fresh  int       // looks for which that is news
+	newest time.Time // last seen modification time of traceDir
+	fresh  int       // remaining rescans after a change of traceDir
 
 	vcpus []thread
-	of    int // whose process's they are
+	of    int // the process that vcpus belong to
 	reads int
 }
 
@@ -39,15 +39,15 @@ func (h *Host) watch(uuid string) *watched {
 	}
 }
 
-// launched says whether a QEMU may have been launched on the host since the last call.
-// Its record is there before its vCPUs are.
+// mayHaveLaunched reports whether a QEMU may have been launched on the host since the last call. A
+// QEMU creates its trace file before its vCPU threads.
 func (w *watched) launched() bool {
 	info, err := os.Stat(w.records)
 	if err != nil {
 		return true
 	}
 	if at := info.ModTime(); !at.Equal(w.newest) {
-		w.newest, w.fresh = at, freshLooks // a file system's clock may tick every 10 ms
+		w.newest, w.fresh = at, freshLooks // file timestamps may advance only every 10 ms
 	}
 	if w.fresh == 0 {
 		return false
@@ -56,16 +56,17 @@ func (w *watched) launched() bool {
 	return true
 }
 
-// freshLooks is for how many looks a host's processes are gone through again.
+// rescansAfterLaunch is the number of samples in which a host's processes are rescanned after a
+// launch.
 const freshLooks = 3
 
-// sight finds a guest's QEMU among a host's processes.
+// qemuFinder finds a guest's QEMU among a host's processes.
 type sight struct {
 	host  *Host
 	uuid  string
 	looks int
-	// strangers are processes of other networks. A QEMU begins as a fork of a process
-	// of its host's network, so it never is one; but numbers are used again.
+	// foreign caches the PIDs of other network namespaces. A QEMU is forked from a process in its
+	// host's namespace, so it is never foreign. The cache still expires because PIDs are reused.
 	strangers map[int]bool
 }
 

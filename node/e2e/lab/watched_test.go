@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// A QEMU that stood still and was killed uses processor time to end; one that was
-// killed while it ran, or was let run before, has executed with it.
+// TestExitTimeIsNotExecution checks that the CPU time of a QEMU killed while stopped is attributed
+// to its exit. A QEMU that was running or had been resumed when it was killed counts as executing.
 func TestEndedWhereItStood(t *testing.T) {
 	for name, test := range map[string]struct {
 		before []syscall.Signal
@@ -33,14 +33,14 @@ func TestEndedWhereItStood(t *testing.T) {
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
-			for range 3 { // the first may still find it, the last does not
+			for range 3 { // the first sample may still find the process, the last does not
 				now := w.sees(pid)
 				if now.halt != ending || now.ended(before) != test.want {
 					t.Fatalf("after the kill: %+v, ended %t", now, now.ended(before))
 				}
 				t.Logf("%v of processor time to end so far", time.Duration(now.ns-before.ns))
 				if before.halt == running {
-					break // the end is known from now on
+					break // later samples would already start from the exiting state
 				}
 				before = now
 				time.Sleep(sampleEvery)
@@ -49,7 +49,7 @@ func TestEndedWhereItStood(t *testing.T) {
 	}
 }
 
-// signalled sends a signal and waits until the threads have obeyed.
+// signalAndWait sends a signal and waits until the vCPU threads have changed state.
 func signalled(t *testing.T, w *watched, pid int, s syscall.Signal) {
 	t.Helper()
 	if err := syscall.Kill(pid, s); err != nil {
