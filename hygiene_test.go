@@ -23,7 +23,8 @@ func TestPackageDocs(t *testing.T) {
 	}
 }
 
-// TestWords keeps out what must not be in the sources.
+// TestNoMarkersOrPanics checks that the sources contain no markers of unfinished work and that
+// production code does not panic.
 func TestWords(t *testing.T) {
 	for _, path := range goFiles(t) {
 		if path == "hygiene_test.go" {
@@ -46,8 +47,8 @@ func TestWords(t *testing.T) {
 	}
 }
 
-// panics says whether a line of the product begins a panic. To hand on one that
-// was caught, as p, is no beginning.
+// raisesPanic reports whether a line of production code starts a panic. Re-raising a recovered
+// value with panic(p) is allowed.
 func panics(path, line string) bool {
 	if strings.HasSuffix(path, "_test.go") || strings.HasSuffix(filepath.Dir(path), "test") {
 		return false
@@ -75,7 +76,7 @@ func TestTools(t *testing.T) {
 	if err != nil || len(out) > 0 {
 		t.Errorf("gofmt: %v\n%s", err, out)
 	}
-	// Memory is there: collecting garbage costs more.
+	// The tools run faster without garbage collection, and memory is plentiful.
 	env := append(os.Environ(), "GOGC=off", "GOMEMLIMIT=2GiB")
 	build := exec.Command("go", "tool", "-n", "staticcheck")
 	build.Env = append(env, "CGO_ENABLED=0")
@@ -92,7 +93,7 @@ func TestTools(t *testing.T) {
 	}
 }
 
-// errorOf is what a program that failed has written as its error.
+// stderrOf returns the standard error output of a failed command.
 func errorOf(err error) []byte {
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
 		return exit.Stderr
@@ -100,11 +101,11 @@ func errorOf(err error) []byte {
 	return nil
 }
 
-// allTags are the build tags that select tests.
+// allTags is the flag that enables every build tag that selects tests.
 const allTags = "-tags=long"
 
-// TestToolsSeeEveryFile: no build constraint but the processor architecture hides code from vet
-// and staticcheck.
+// TestToolsSeeEveryFile checks that no build constraint other than the CPU architecture hides code
+// from vet and staticcheck. Files that only set underRace are exempt.
 func TestToolsSeeEveryFile(t *testing.T) {
 	out, err := exec.Command("go", "list", "-e", allTags, "-f", `{{range .IgnoredGoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}`, "./...").Output()
 	if err != nil {
@@ -125,7 +126,8 @@ func TestToolsSeeEveryFile(t *testing.T) {
 	}
 }
 
-// TestNoTestSkips: a skipped test reports success for a claim that nobody checked.
+// TestNoTestSkips forbids t.Skip, because a skipped test reports success for behaviour that was
+// never checked.
 func TestNoTestSkips(t *testing.T) {
 	skip := regexp.MustCompile(`\b(t|b|f|tb)\.Skip(f|Now)?\(`)
 	for _, path := range goFiles(t) {
@@ -139,8 +141,8 @@ func TestNoTestSkips(t *testing.T) {
 	}
 }
 
-// goFiles asks the file system, not git: only so does `go test` run again when there
-// is a new file.
+// goFiles lists the module's Go files. It walks the file system rather than asking git, so that a
+// new file invalidates the `go test` cache.
 func goFiles(t *testing.T) (files []string) {
 	t.Helper()
 	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {

@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// rooms are those of the module, the highest first: an import may only point to a
-// lower line, or stay in its room. A package that no line names belongs to the
-// room that it lies in. A room may be here before it has a package.
+// layers lists the module's layers, highest first. A package may import only from its own layer or
+// from a layer on a lower line. A package that is not listed belongs to the layer of its nearest
+// listed parent directory. A layer may be listed before it has any package.
 var rooms = []string{
 	".",
 	"node/cli node/e2e packaging",
@@ -32,7 +32,7 @@ var rooms = []string{
 	"ha store",
 }
 
-// levels are the rooms' heights.
+// layerLevels maps each layer to its level. Higher layers have higher levels.
 var levels = func() map[string]int {
 	levels := map[string]int{}
 	for i, line := range rooms {
@@ -43,8 +43,8 @@ var levels = func() map[string]int {
 	return levels
 }()
 
-// only says which rooms alone may import a module from outside, or a package that
-// is another one's own business.
+// allowedImporters maps an external module, or a package that is an implementation detail of
+// another, to the only layers that may import it.
 var only = map[string][]string{
 	"go.etcd.io/bbolt":                    {"store"},
 	"github.com/urfave/cli/v2":            {"node/cli"},
@@ -76,7 +76,7 @@ func packages(t *testing.T) []goPackage {
 	return list
 }
 
-// roomOf is the room a package is in: the longest of levels that holds it.
+// layerOf returns the layer of a package: the longest listed path that contains the package.
 func roomOf(importPath string) (room string, known bool) {
 	path := strings.TrimPrefix(strings.TrimPrefix(importPath, "vmctl"), "/")
 	if path == "" {
@@ -90,8 +90,8 @@ func roomOf(importPath string) (room string, known bool) {
 	return "", false
 }
 
-// badArrow says what is wrong with an import, or nothing. A test may use its
-// neighbours, and what is another package's own business, but nothing above.
+// checkImport returns why an import is forbidden, or "" if it is allowed. A test may also import
+// layers on the same level and the module's own restricted packages, but never a higher layer.
 func badArrow(from, to string, test bool) string {
 	room, known := roomOf(from)
 	if !known {
@@ -116,12 +116,12 @@ func badArrow(from, to string, test bool) string {
 	case room == target, levels[target] < levels[room], test && levels[target] == levels[room]:
 		return ""
 	case room == "node/e2e" && within(to, "vmctl/packaging/testguest"):
-		return "" // the tests' own guest
+		return "" // the guest that these tests run
 	}
 	return from + " imports " + to + ": arrows run down only"
 }
 
-// within says whether a path is dir or below it.
+// within reports whether path is dir or lies below dir.
 func within(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
 func TestArrows(t *testing.T) {
@@ -142,11 +142,11 @@ func TestArrows(t *testing.T) {
 	}
 }
 
-// TestArrowsAreSeen makes sure that the test above can fail.
+// TestCheckImport proves that TestImportLayers can fail.
 func TestArrowsAreSeen(t *testing.T) {
 	for _, test := range []struct {
 		from, to     string
-		good, tested bool // in a program, in a test
+		good, tested bool // allowed in production code, allowed in a test
 	}{
 		{"vmctl", "vmctl/node/cli", true, true},
 		{"vmctl/node/e2e/lab", "vmctl/packaging/testguest/work", true, true},

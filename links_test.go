@@ -12,7 +12,8 @@ import (
 	"unicode"
 )
 
-// TestLinks follows every relative link of the pages for people, and its anchor.
+// TestLinks checks that every relative link in the documentation leads to an existing file and
+// anchor.
 func TestLinks(t *testing.T) {
 	var pages []string
 	for _, pattern := range []string{"README.md", "CHANGELOG.md", "docs/*.md", "ha/*.md", "bench/*.md"} {
@@ -81,7 +82,7 @@ func linksOf(text string) (links []string) {
 	return links
 }
 
-// prose is a page without its fenced blocks of code.
+// stripCodeBlocks returns a Markdown page without its fenced code blocks.
 func prose(text string) string {
 	var kept strings.Builder
 	fence := ""
@@ -103,9 +104,8 @@ func prose(text string) string {
 	return kept.String()
 }
 
-// anchorsOf are a page's anchors as GitHub makes them: a heading's text in small
-// letters, without punctuation, with a dash for each space, and a number from the
-// second of the same name on.
+// anchorsOf returns a page's anchors as GitHub generates them: the heading in lower case, without
+// punctuation and with a dash for each space. Repeated headings get a numeric suffix.
 func anchorsOf(text string) (anchors []string) {
 	text = prose(text)
 	for _, found := range heading.FindAllStringSubmatch(text, -1) {
@@ -131,7 +131,7 @@ func anchorsOf(text string) (anchors []string) {
 	return anchors
 }
 
-// TestDeadLinksAreSeen makes sure that the test above can fail.
+// TestDeadLinksAreDetected proves that TestLinks can fail.
 func TestDeadLinksAreSeen(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for path, text := range map[string]string{

@@ -1,5 +1,5 @@
-// Command vmctl runs virtual machines on two hosts and resumes them on the
-// other when one dies.
+// Command vmctl runs QEMU/KVM guests on two hosts and fails them over to the surviving host when
+// one host dies.
 package main
 
 import (

@@ -1,32 +1,33 @@
 package ha
 
-// Action is what the caller must do. A list is executed in its order. The
-// durable actions (Persist, PersistCluster, Erase) come first; each must be on
-// stable storage before the next action runs. If one fails, the rest of the
-// list is dropped and PersistFailed is the next event.
+// Action is an instruction to the caller of Step, which must execute a list of actions in order.
+// The durable actions (Persist, PersistCluster, Erase) come first, and each must reach stable
+// storage before the next action runs. If a durable action fails, the caller drops the rest of the
+// list and sends PersistFailed as the next event.
 type Action interface{ action() }
 
-// Persist stores a record durably under its guest.
+// Persist stores a guest's record durably.
 type Persist struct{ Record Record }
 
-// PersistCluster stores the configuration durably. Connect to its witness, but
-// keep the connection to a former one while Send actions still name it.
+// PersistCluster stores the cluster configuration durably. The caller should connect to the
+// configured witness, but keep the connection to a former witness for as long as Send actions
+// address it.
 type PersistCluster struct{ Cluster Cluster }
 
-// Erase removes the stored record of a guest, if there is one.
+// Erase deletes a guest's stored record, if there is one.
 type Erase struct{ Guest GuestID }
 
-// Send transmits a message. It may be lost; it must not be held back and sent
-// seconds later by choice.
+// Send transmits a message. The caller may drop the message, but must not deliberately queue it and
+// send it seconds later.
 type Send struct {
 	To      NodeID
 	Message Message
 }
 
-// Renew permits this node to execute the guest until Deadline (local
-// CLOCK_BOOTTIME, or Forever): give it to the guard; a guest that should run
-// and does not may be started under it. Arm != 0: answer with Armed once the
-// guard enforces it; then, and only then, Deadline may be lower than before.
+// Renew allows this node to run the guest until Deadline (local CLOCK_BOOTTIME, or Forever). The
+// caller passes the deadline to the guard, and may start a guest that should be running under it.
+// If Arm is not 0, the caller answers with Armed once the guard enforces the deadline. Only such a
+// Renew may lower the deadline.
 type Renew struct {
 	Guest    GuestID
 	Epoch    uint64
@@ -34,9 +35,10 @@ type Renew struct {
 	Arm      uint64
 }
 
-// TakeOver: this node owns the guest now; resume it from the replica under the
-// given lease (only if Run), then answer TakenOver. Emitted again after a
-// restart of the agent that came in between.
+// TakeOver reports that this node has become the guest's owner, by failover, switchover or
+// promotion. If Run is set, the caller resumes the guest from its replica under the given lease.
+// The caller then answers with TakenOver. The action is emitted again if the agent restarts before
+// that answer.
 type TakeOver struct {
 	Guest    GuestID
 	Epoch    uint64
@@ -45,78 +47,80 @@ type TakeOver struct {
 	Level    Level
 }
 
-// Yield: the guest belongs to Owner at Epoch; kill its QEMU here before any
-// later action of the list, and become its standby.
+// Yield reports that Owner owns the guest at Epoch. The caller must kill the local QEMU before
+// executing any later action in the list, and then becomes the guest's standby.
 type Yield struct {
 	Guest GuestID
 	Epoch uint64
 	Owner NodeID
 }
 
-// Detached: the standby's replica is durably outdated; the engine may
-// acknowledge writes that it lacks.
+// ReplicaDetached reports that the standby's replica is durably marked outdated. The replication
+// engine may now acknowledge writes that the replica lacks.
 type Detached struct {
 	Guest GuestID
 	Epoch uint64
 }
 
-// Attached: the standby's replica counts as complete, and the peer has stored that.
+// ReplicaAttached reports that the standby's replica is marked in sync and that the peer has stored
+// this.
 type Attached struct {
 	Guest GuestID
 	Epoch uint64
 }
 
-// Settled: the owner's latest change of the record (Rev) is known to a second
-// voter, or needs none. After SetRun(false) this means: no takeover will revive
-// the guest.
+// Settled reports that a second voter has stored revision Rev of the owner's record, or that no
+// second voter is needed. After a SetRun with Run false, it means that no failover will restart the
+// guest.
 type Settled struct {
 	Guest GuestID
 	Epoch uint64
 	Rev   uint64
 }
 
-// Forgotten: the owner removed the guest; delete its replica.
+// GuestRemoved reports that the owner removed the guest. The caller deletes the local replica.
 type Forgotten struct{ Guest GuestID }
 
-// Fence: switch the peer's host off and answer with Fenced and the same ID. One
-// is outstanding at a time; a device that does not confirm is no success.
+// Fence tells the caller to power off the peer's host and to answer with Fenced and the same ID. At
+// most one Fence is outstanding. An operation that the device does not confirm counts as failed.
 type Fence struct {
 	ID   uint64
 	Node NodeID
 }
 
-// Reply answers a request. Code "" is success.
+// Reply answers a request. The Code is OK on success.
 type Reply struct {
 	ID   uint64
 	Code Code
 	Text string
 }
 
-// Code classifies a refusal.
+// Code classifies why a request was refused.
 type Code string
 
 // Reply codes.
 const (
 	OK              Code = ""
 	CodeNotFound    Code = "not-found"
-	CodeConflict    Code = "conflict"    // not in the present state
-	CodeNotOwner    Code = "not-owner"   // ask the owner
-	CodeUnsafe      Code = "unsafe"      // could run the guest twice
+	CodeConflict    Code = "conflict"    // not possible in the current state
+	CodeNotOwner    Code = "not-owner"   // send the request to the owner
+	CodeUnsafe      Code = "unsafe"      // could cause split brain
 	CodeOutdated    Code = "outdated"    // would lose acknowledged writes
-	CodeUnreachable Code = "unreachable" // no answer from a voter that is needed
+	CodeUnreachable Code = "unreachable" // a required voter did not answer
 	CodeStorage     Code = "storage"     // the record could not be stored
 	CodeInvalid     Code = "invalid"
 )
 
-// Alarm is raised once when a condition begins (On) and once when it ends.
+// Alarm is emitted once when a condition begins (On is true) and once when it ends.
 type Alarm struct {
 	Kind  AlarmKind
-	Guest GuestID // empty for the node's own
+	Guest GuestID // empty for an alarm about the node
 	On    bool
 	Text  string
 }
 
-// Note explains a decision or why none was taken, whenever the verdict changes.
+// Note explains a decision about a guest, or why none was taken. It is emitted whenever the verdict
+// changes.
 type Note struct {
 	Guest   GuestID
 	Verdict Verdict

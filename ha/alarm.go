@@ -5,22 +5,22 @@ import (
 	"sort"
 )
 
-// AlarmKind names a condition an operator should know of.
+// AlarmKind identifies a condition that an operator should know about.
 type AlarmKind string
 
 // Alarm kinds.
 const (
 	AlarmPeer        AlarmKind = "peer-lost"
 	AlarmWitness     AlarmKind = "witness-lost"
-	AlarmMode        AlarmKind = "witness-not-in-force" // guests that nobody may claim yet
+	AlarmMode        AlarmKind = "witness-not-in-force" // the mode does not cover every guest yet
 	AlarmUnprotected AlarmKind = "unprotected"          // the replica is not in sync
 	AlarmLeaseLow    AlarmKind = "lease-expiring"
 	AlarmLeaseOut    AlarmKind = "lease-expired"
 	AlarmStorage     AlarmKind = "storage"
 	AlarmClock       AlarmKind = "clock"
-	AlarmPromise     AlarmKind = "promise-stuck" // a claim without an answer
+	AlarmPromise     AlarmKind = "promise-stuck" // the witness does not answer a claim
 	AlarmFence       AlarmKind = "fence-failed"
-	AlarmNotTaken    AlarmKind = "not-taken-over" // a protected guest of a silent peer
+	AlarmNotTaken    AlarmKind = "not-taken-over" // an unreachable peer's guest has not failed over
 )
 
 type alarmKey struct {
@@ -28,13 +28,13 @@ type alarmKey struct {
 	guest GuestID
 }
 
-// alarm raises or clears a condition, once each.
+// setAlarm raises or clears an alarm. It emits an action only when the alarm's state changes.
 func (c *Core) alarm(kind AlarmKind, guest GuestID, on bool, text string) {
 	c.alarmWhy(kind, guest, on, func() string { return text })
 }
 
-// alarmWhy is alarm for a text that takes time to find: it is only asked for
-// when the condition begins.
+// setAlarmLazy is like setAlarm for a text that is expensive to build. The text is built only when
+// the alarm is raised.
 func (c *Core) alarmWhy(kind AlarmKind, guest GuestID, on bool, why func() string) {
 	key := alarmKey{kind, guest}
 	i := sort.Search(len(c.alarms), func(i int) bool {
@@ -57,7 +57,7 @@ func (c *Core) alarmWhy(kind AlarmKind, guest GuestID, on bool, why func() strin
 	c.do(Alarm{Kind: kind, Guest: guest, On: on, Text: text})
 }
 
-// watch raises and clears the alarms that follow from the state.
+// updateAlarms raises and clears the alarms that follow from the current state.
 func (c *Core) watch() {
 	peer, witness := c.peer(), c.cluster.witness()
 	c.silence(AlarmPeer, peer)
@@ -80,13 +80,14 @@ func (c *Core) watch() {
 	}
 	c.alarmWhy(AlarmMode, "", unleased, c.whyNotInForce)
 	if c.cluster.Mode != ModeFence || c.hears(peer) {
-		c.alarm(AlarmFence, "", false, "") // there is nothing to switch off
+		c.alarm(AlarmFence, "", false, "") // nothing needs fencing
 	}
 }
 
-// watchLost raises an alarm for a guest that its user wants running and that,
-// as far as this node can tell, runs nowhere. One that was just found to be the peer's
-// runs there: who was cut off from all may hear of it before it hears the peer.
+// updateNotTakenOverAlarm raises an alarm for a guest that should be running but, as far as this
+// node can tell, runs nowhere. A guest that this node has only just lost to the peer is assumed to
+// run there, because a node that was isolated may learn of the new owner before it reaches the
+// peer.
 func (c *Core) watchLost(g *guest) {
 	r := &g.rec
 	silent := c.now - max(c.contact(r.Owner).at, c.since, g.hold.since)
@@ -119,7 +120,7 @@ func (c *Core) silence(kind AlarmKind, id NodeID) {
 	c.alarmWhy(kind, "", true, func() string { return fmt.Sprintf("%s has been silent for %s", id, age(c.now, at)) })
 }
 
-// clearAlarms ends the alarms of a guest that is removed.
+// clearAlarms clears all alarms of a removed guest.
 func (c *Core) clearAlarms(id GuestID) {
 	for i := len(c.alarms) - 1; i >= 0; i-- {
 		if c.alarms[i].guest == id {

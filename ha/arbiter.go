@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// turn moves an owned guest between "nobody may claim it" and an arbiter, one
-// safe step at a time. A change from one arbiter to another passes through
-// "nobody". See ha/DESIGN.md, Changing the third vote.
+// advanceArbiter moves an owned guest towards its desired arbiter, one safe step per call. A change
+// from one arbiter to another passes through a state without an arbiter, in which the guest cannot
+// be claimed. See "Changing the third vote" in ha/DESIGN.md.
 func (c *Core) turn(g *guest) {
 	want, h, r := c.wants(g), &g.hold, &g.rec
 	switch {
@@ -21,7 +21,7 @@ func (c *Core) turn(g *guest) {
 			c.changed(g)
 		}
 	case r.Arbiter != "":
-		r.Arbiter = "" // nobody may claim from here on, once a voter has stored it
+		r.Arbiter = "" // blocks all claims once a voter has stored it
 		c.changed(g)
 		if c.mutant.has(mutantForeverAtOnce) {
 			r.Bound = ""
@@ -31,8 +31,8 @@ func (c *Core) turn(g *guest) {
 	}
 }
 
-// wants is the arbiter under which a guest should live. One that nobody may
-// take over needs no lease: it runs on when peer and witness are both lost.
+// desiredArbiter returns the arbiter that an owned guest should have. An unprotected guest never
+// fails over, so it needs no lease and keeps running when both the peer and the witness are lost.
 func (c *Core) wants(g *guest) NodeID {
 	if g.rec.Level == LevelNone {
 		return ""
@@ -40,9 +40,9 @@ func (c *Core) wants(g *guest) NodeID {
 	return c.cluster.arbiter(c.self)
 }
 
-// bind begins to live under a witness: it must have stored the present record
-// and granted a lease, and the guard must enforce that lease, before anyone may
-// hear that the guest can be claimed.
+// bindArbiter starts to put a guest under an arbiter. Before any voter may learn that the guest can
+// be claimed, the arbiter must have stored the current record and granted a lease, and the guard
+// must enforce that lease.
 func (c *Core) bind(g *guest, want NodeID) {
 	h := &g.hold
 	if h.arm != 0 && h.armFor == want {
@@ -51,7 +51,7 @@ func (c *Core) bind(g *guest, want NodeID) {
 	h.arm, h.armFor, h.armSent = 0, "", false
 	stored, lease := h.from == want && h.witnessRev == g.rec.Rev, h.witness
 	switch want {
-	case FenceVote: // no lease: whoever claims has switched this node off
+	case FenceVote: // needs no lease: the standby powers this node off before it takes over
 		g.rec.Bound, g.rec.Arbiter = want, want
 		c.changed(g)
 		return
@@ -94,8 +94,8 @@ func (c *Core) setCluster(e SetCluster) {
 	c.reply(e.ID, OK, "")
 }
 
-// clusterRefusal says why a configuration cannot be taken over now. The peer
-// must not be replaced while a former one could still claim something.
+// clusterRefusal returns why a configuration cannot be applied now, or "" if it can. The peer must
+// not be replaced while it could still claim a guest.
 func (c *Core) clusterRefusal(n Cluster) string {
 	switch {
 	case !n.has(c.self):

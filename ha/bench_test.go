@@ -14,8 +14,8 @@ const (
 	third NodeID = "witness-1"
 )
 
-// bench is two nodes and a witness on one clock and a network that either
-// delivers at once or not at all. Its log has the decisions, not the traffic.
+// harness runs two nodes and a witness on one clock, over a network that delivers either
+// immediately or not at all. Its log records decisions, not traffic.
 type bench struct {
 	t       *testing.T
 	now     Time
@@ -26,9 +26,9 @@ type bench struct {
 	cluster map[NodeID]Cluster
 	down    map[NodeID]bool
 	cut     map[[2]NodeID]bool
-	broken  map[NodeID]bool // its store fails
+	broken  map[NodeID]bool // voters whose store fails
 	all     map[NodeID][]Action
-	device  func(node NodeID) string // what the fencing device answers; "" is a confirmed off
+	device  func(node NodeID) string // the fencing device's error; "" confirms the power-off
 	log     strings.Builder
 	queue   []envelope
 }
@@ -94,7 +94,7 @@ func (b *bench) link(x, y NodeID, cut bool) {
 	b.cut[[2]NodeID{x, y}], b.cut[[2]NodeID{y, x}] = cut, cut
 }
 
-// feed gives an event and everything that follows from it at this instant.
+// feed delivers an event, and then every event that it causes at the same instant.
 func (b *bench) feed(id NodeID, ev Event) {
 	switch ev.(type) {
 	case Tick, Received, Armed, TakenOver:
@@ -111,7 +111,7 @@ func (b *bench) feed(id NodeID, ev Event) {
 	}
 }
 
-// step also checks that a clone does exactly the same.
+// step steps a voter and checks that a clone of it behaves identically.
 func (b *bench) step(id NodeID, ev Event) []Action {
 	if id == third {
 		twin := b.witness.Clone()
@@ -176,7 +176,7 @@ func (b *bench) record(id NodeID, a Action) {
 		}
 	case Renew:
 		if a.Deadline == Forever && a.Arm == 0 {
-			return // said again and again
+			return // repeated periodically, so not logged
 		}
 		if a.Arm != 0 {
 			b.say("%s -> Renew %s epoch %d for %.2f s, to be armed", id, a.Guest, a.Epoch, float64(a.Deadline-b.now)/1e9)
@@ -200,7 +200,7 @@ func (b *bench) record(id NodeID, a Action) {
 	}
 }
 
-// run lets time pass in ticks of 100 ms.
+// run advances time in ticks of 100 ms.
 func (b *bench) run(d time.Duration) {
 	for end := b.now + Time(d); b.now < end; {
 		b.now += Time(100 * time.Millisecond)
@@ -210,7 +210,7 @@ func (b *bench) run(d time.Duration) {
 	}
 }
 
-// guest makes a protected guest on node A whose replica on B is in sync.
+// addProtectedGuest creates a protected guest on node A whose replica on B is in sync.
 func (b *bench) guest() {
 	b.run(200 * time.Millisecond)
 	b.feed(nodeA, Own{ID: 1, Record: Record{Guest: "web", Run: true, Level: LevelResume}})
@@ -225,7 +225,7 @@ func (b *bench) inSync(owner, standby NodeID) {
 	b.feed(owner, ReplicaState{Guest: "web", Epoch: epoch, InSync: true})
 }
 
-// last returns the newest action of a type on a node.
+// last returns the newest action of type A that a voter emitted.
 func last[A Action](b *bench, id NodeID) (found A, ok bool) {
 	for _, a := range b.all[id] {
 		if x, is := a.(A); is {

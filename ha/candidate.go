@@ -2,7 +2,7 @@ package ha
 
 import "fmt"
 
-// stand is the standby's step for one guest of its peer.
+// stepStandby advances the failover state machine for one guest that the peer owns.
 func (c *Core) stand(g *guest) {
 	if g.rec.Gone || g.rec.Owner != c.peer() {
 		return
@@ -29,7 +29,7 @@ func (c *Core) stand(g *guest) {
 	c.ask(g)
 }
 
-// ask puts the question to the witness, again and again.
+// askWitness asks the witness whether it would grant a claim, at most once per heartbeat interval.
 func (c *Core) ask(g *guest) {
 	if g.cand.force && c.now > g.cand.forceEnd {
 		c.endForce(g, CodeUnreachable, fmt.Sprintf("the witness %s did not answer", c.cluster.witness()))
@@ -56,8 +56,9 @@ func why(verdict Verdict, text string) (Verdict, func() string) {
 	return verdict, func() string { return text }
 }
 
-// obstacle is what keeps this standby from asking for the guest; "" is nothing.
-// What lasts comes before what passes, so that the word says what to repair.
+// failoverBlocker returns what prevents this standby from taking the guest over, or "" if nothing
+// does. Lasting causes are checked before transient ones, so that the verdict names what needs
+// repair.
 func (c *Core) obstacle(g *guest) (Verdict, func() string) {
 	r, third := &g.rec, c.cluster.arbiter(g.rec.Owner)
 	if third == "" && c.cluster.Mode == ModeBias {
@@ -76,8 +77,7 @@ func (c *Core) obstacle(g *guest) (Verdict, func() string) {
 	if verdict, reason := c.leaseObjection(g); verdict != "" {
 		return verdict, reason
 	}
-	// An owner that says anything at all just now is alive, whatever became of
-	// its heartbeats.
+	// Any recent message proves that the owner is alive, even if its heartbeats are being lost.
 	if at := c.contact(r.Owner).at; c.hears(r.Owner) && (c.now-c.peerBeat <= c.pace.patience || c.now-at <= 2*Time(c.timing.Heartbeat)) {
 		return LeaseAlive, func() string { return fmt.Sprintf("%s was heard %s ago", r.Owner, age(c.now, c.contact(r.Owner).at)) }
 	}
@@ -88,8 +88,8 @@ func (c *Core) obstacle(g *guest) (Verdict, func() string) {
 		return NoWitness, func() string { return fmt.Sprintf("%s is silent, and the witness %s is silent too", r.Owner, third) }
 	}
 	if k := c.contact(third); !g.cand.force && g.rec.Promised == 0 && c.now-k.back < 2*Time(c.timing.Heartbeat) {
-		// After an outage of the network, the owner is about to be back too, with
-		// its memory; a takeover would roll it back.
+		// After a network outage the owner is probably about to return too, with the guest's memory
+		// intact. A failover would roll the guest back.
 		return NoWitness, func() string {
 			return fmt.Sprintf("the witness %s answers again; waiting a moment for %s to answer too", third, r.Owner)
 		}
@@ -97,7 +97,8 @@ func (c *Core) obstacle(g *guest) (Verdict, func() string) {
 	return "", nil
 }
 
-// flagObstacle is what an operator's order overrides.
+// recordBlocker returns the blockers that follow from the guest's record and replica. An operator's
+// Promote overrides these.
 func (c *Core) flagObstacle(g *guest, third NodeID) (Verdict, func() string) {
 	r := &g.rec
 	switch {
@@ -134,8 +135,8 @@ func (c *Core) candidateState(e CandidateState) {
 	g.cand.ready, g.cand.epoch, g.cand.sequence = e.Ready, e.Epoch, e.Sequence
 }
 
-// answered handles the witness' answer to a question: the promise, and the
-// claim that it allows.
+// onAskReply handles the witness's answer to an Ask. If the witness agrees, this node promises the
+// next epoch and claims it.
 func (c *Core) answered(m AskReply) {
 	g := c.find(m.Guest)
 	if g == nil || m.From != c.cluster.witness() {
@@ -151,11 +152,11 @@ func (c *Core) answered(m AskReply) {
 		return
 	}
 	if verdict, _ := c.obstacle(g); verdict != "" {
-		return // the step's end says so
+		return // stepStandby reports the blocker at the end of this step
 	}
 	if !m.Would {
 		verdict := WitnessRefuses
-		if m.Verdict == ReplicaOutdated { // which only its owner, or a user, can change
+		if m.Verdict == ReplicaOutdated { // only the owner or a user can change that
 			verdict = ReplicaOutdated
 		}
 		c.explain(g, verdict, func() string { return fmt.Sprintf("%s does not agree to a takeover: %s", m.From, m.Reason) })
@@ -178,7 +179,7 @@ func (c *Core) answered(m AskReply) {
 	c.claim(g, m.FromBoot)
 }
 
-// claim begins a new claim. Before it leaves, the promise is durable.
+// startClaim starts a new claim. The promise is durable before the claim is sent.
 func (c *Core) claim(g *guest, to uint64) {
 	c.claims++
 	g.cand.claimID, g.cand.claimTo = c.claims, to
@@ -196,8 +197,8 @@ func (c *Core) sendClaim(g *guest) {
 	}})
 }
 
-// claimWitness decides a promise: the witness under which the owner lives, or,
-// for an operator's order about an owner without leases, the configured one.
+// claimWitness returns the witness that decides a claim: the guest's arbiter, or the configured
+// witness when an operator promotes a guest that runs without a lease.
 func (c *Core) claimWitness(g *guest) NodeID {
 	if a := g.rec.Arbiter; a != "" && a != FenceVote && !c.cluster.has(a) {
 		return a
@@ -205,8 +206,8 @@ func (c *Core) claimWitness(g *guest) NodeID {
 	return c.cluster.witness()
 }
 
-// pursue repeats the outstanding claim, or begins a new one for a promise of an
-// earlier incarnation: its answer ends that one's claims too.
+// retryClaim resends the outstanding claim. For a promise made by an earlier incarnation it starts
+// a new claim, whose answer also ends that incarnation's claims.
 func (c *Core) pursue(g *guest) {
 	w := c.contact(c.claimWitness(g))
 	switch {
@@ -249,8 +250,8 @@ func (c *Core) won(g *guest, m ClaimReply) {
 	})
 }
 
-// endForce answers the operator's order, if one waits. An empty text is filled
-// with what stands in the way now.
+// finishPromote answers the pending Promote request, if there is one. An empty text is replaced
+// with the current failover blocker.
 func (c *Core) endForce(g *guest, code Code, text string) {
 	if !g.cand.force {
 		return

@@ -2,9 +2,9 @@ package ha
 
 import "fmt"
 
-// Setup is what a node starts from. Boot must be higher than in every earlier
-// incarnation, and stored before it is used. Start is the local time of the
-// start; Cluster and Records are what was persisted.
+// Setup is the initial state of a Core. Boot is the incarnation number: it must be higher than in
+// every earlier incarnation, and stored before it is used. Start is the local time at startup.
+// Cluster and Records are the persisted state.
 type Setup struct {
 	Self    NodeID
 	Boot    uint64
@@ -14,37 +14,38 @@ type Setup struct {
 	Records []Record
 }
 
-// Core decides for one node: holder of the guests it owns, candidate and
-// granter for those of its peer. Not safe for concurrent use.
+// Core is the lease state machine of one node. It holds the leases of the guests that the node
+// owns. For the peer's guests it grants leases and is the failover candidate. A Core is not safe
+// for concurrent use.
 type Core struct {
 	voter
 	cluster     Cluster
 	clusterDisk Cluster
-	clusterSafe bool // clusterDisk is what the store holds
+	clusterSafe bool // the store is known to hold storedCluster
 
 	seq      uint64
-	claims   uint64 // last claim id
-	arms     uint64 // last arm number
+	claims   uint64 // last claim ID used
+	arms     uint64 // last Renew.Arm used
 	beatAt   Time
-	thirdAt  Time // last heartbeat to the witnesses
+	thirdAt  Time // when the witnesses were last sent a heartbeat
 	urgent   bool
 	sent     []sentBeat
-	contacts []contact // sorted by id
+	contacts []contact // sorted by ID
 	peerUp   bool
-	peerBeat Time // last heartbeat of the peer
+	peerBeat Time // when the peer's last heartbeat arrived
 	lastTick Time
-	since    Time // when the configuration last changed, at the earliest the start
+	since    Time // last configuration change, or startup
 	pace     pace
 	retry    []Event
-	alarms   []alarmKey // raised ones, sorted
-	knows    bool       // the peer has heard this incarnation
+	alarms   []alarmKey // raised alarms, sorted
+	knows    bool       // the peer has seen this incarnation
 	shot     shot
 
-	step Event // the one under way
+	step Event // the event being handled
 	undo *Core
 }
 
-// NewCore returns a core that holds no lease yet.
+// NewCore returns a Core that holds no leases yet.
 func NewCore(s Setup) (*Core, error) {
 	if s.Self == "" || s.Boot == 0 {
 		return nil, fmt.Errorf("ha core: it needs a node name and an incarnation number")
@@ -68,8 +69,8 @@ func NewCore(s Setup) (*Core, error) {
 	c.pace = c.paceOf(c.cluster)
 	for i := range c.guests {
 		c.guests[i].part = &part{}
-		// How an unfinished takeover came about is not recorded: leases of the
-		// former owner that this node acknowledged may be alive.
+		// The record does not say how an unfinished takeover began, so leases that this node
+		// granted to the former owner may still be valid.
 		if g := &c.guests[i]; g.rec.Owner == c.self && g.rec.Taking {
 			g.hold.quiet = c.start + c.windowOf(&g.rec)
 		}
@@ -77,7 +78,7 @@ func NewCore(s Setup) (*Core, error) {
 	return c, nil
 }
 
-// Step handles one event that happened at now and returns what to do about it.
+// Step handles one event that happened at local time now and returns the actions to execute.
 func (c *Core) Step(now Time, ev Event) []Action {
 	if failed, ok := ev.(PersistFailed); ok {
 		return c.recover(failed)
@@ -90,7 +91,7 @@ func (c *Core) Step(now Time, ev Event) []Action {
 		c.broken = false
 		c.alarm(AlarmStorage, "", false, "")
 	}
-	again := c.retry // before anything newer: the order of the engine's words matters
+	again := c.retry // replayed first, because the order of the engine's events matters
 	c.retry = nil
 	for _, e := range again {
 		c.handle(e)
@@ -141,7 +142,8 @@ func (c *Core) handle(ev Event) {
 	}
 }
 
-// settle draws the conclusions of the event for every guest, then speaks.
+// reconcile advances every guest after an event, then sends a heartbeat if one is due and updates
+// the alarms.
 func (c *Core) settle() {
 	for i := range c.guests {
 		g := &c.guests[i]
@@ -160,7 +162,8 @@ func (c *Core) settle() {
 	c.watch()
 }
 
-// clock keeps time from running backwards and notices a late tick.
+// advanceClock sets the core's time without letting it run backwards. It raises an alarm if the
+// clock went back or a tick came late.
 func (c *Core) clock(now Time, ev Event) {
 	if now < c.now {
 		c.alarmWhy(AlarmClock, "", true, func() string { return fmt.Sprintf("the clock went back by %s", age(c.now, now)) })
@@ -205,7 +208,7 @@ func (c *Core) message(m Message) {
 	}
 }
 
-// heartbeat is the granter's side of a node.
+// onHeartbeat handles a heartbeat from the peer and acknowledges its leases.
 func (c *Core) heartbeat(m Heartbeat) {
 	c.heard(m.From, m.Boot)
 	if !c.fresh(m.From, m.Boot, m.Seq) {
@@ -230,7 +233,7 @@ func (c *Core) heartbeat(m Heartbeat) {
 	c.do(Send{To: m.From, Message: ack})
 }
 
-// beat sends the same heartbeat to every voter that may acknowledge a lease.
+// sendHeartbeat sends one heartbeat to the peer and, unless they can be skipped, to the witnesses.
 func (c *Core) beat() {
 	to := c.voters()
 	if c.calm() {

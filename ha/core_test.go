@@ -14,7 +14,7 @@ func ackFor(b *bench, hb Heartbeat, from NodeID) Ack {
 	return ack
 }
 
-// A lease counts from the moment the acknowledged heartbeat was sent.
+// A lease counts from the time at which the acknowledged heartbeat was sent.
 func TestLeaseCountsFromSending(t *testing.T) {
 	b := newBench(t, ModeWitness)
 	b.down[nodeB], b.down[third] = true, true
@@ -56,7 +56,7 @@ func TestForeignAcknowledgementsDoNotCount(t *testing.T) {
 	}
 }
 
-// The clock going back neither shortens a wait nor lengthens a lease.
+// When the clock goes back, the core's time does not follow, and an alarm is raised.
 func TestClockGoesBack(t *testing.T) {
 	b := newBench(t, ModeNone)
 	c := b.core[nodeA]
@@ -76,8 +76,8 @@ func TestClockGoesBack(t *testing.T) {
 	}
 }
 
-// A node that learns from the witness that it owns a guest, without having
-// promised, waits for the leases it gave itself.
+// A node that learns from the witness that it owns a guest, without having promised the epoch,
+// waits for the leases that it granted to expire.
 func TestQuietAfterOwnAcknowledgements(t *testing.T) {
 	b := newBench(t, ModeWitness)
 	b.guest()
@@ -101,8 +101,8 @@ func TestQuietAfterOwnAcknowledgements(t *testing.T) {
 	}
 }
 
-// There is nothing to wait for once the former owner itself says that it has given the
-// guest away, however late that comes.
+// The wait for old leases ends as soon as the former owner itself announces the switchover, however
+// late that message arrives.
 func TestGiftAfterTheWitnessToldOfIt(t *testing.T) {
 	b := newBench(t, ModeWitness)
 	b.guest()
@@ -119,8 +119,8 @@ func TestGiftAfterTheWitnessToldOfIt(t *testing.T) {
 	}
 }
 
-// The first word of a handover is lost, as on a full link, and the witness tells of it. The
-// former owner hears of the new one, and says again that it gave the guest away.
+// If the first announcement of a switchover is lost and the new owner learns of it from the
+// witness, the former owner keeps announcing it, even after it has seen the new owner's heartbeats.
 func TestGiftIsRepeated(t *testing.T) {
 	b := newBench(t, ModeWitness)
 	b.guest()
@@ -141,7 +141,8 @@ func TestGiftIsRepeated(t *testing.T) {
 	}
 }
 
-// The same wait holds when the agent restarts in the middle of it.
+// The wait for the former owner's leases still applies after the agent restarts in the middle of
+// it.
 func TestQuietOutlivesRestart(t *testing.T) {
 	b := newBench(t, ModeWitness)
 	b.guest()
@@ -166,7 +167,7 @@ func TestQuietOutlivesRestart(t *testing.T) {
 	}
 }
 
-// A promise outlives a restart, is claimed again, and ends by the answer.
+// A promise survives a restart, is claimed again, and ends with the witness's answer.
 func TestPromiseOutlivesRestart(t *testing.T) {
 	for _, grant := range []bool{true, false} {
 		b := newBench(t, ModeWitness)
@@ -182,7 +183,7 @@ func TestPromiseOutlivesRestart(t *testing.T) {
 		b.join(nodeA, nodeB)
 		if !grant {
 			b.back(nodeA)
-			b.run(500 * time.Millisecond) // lives on the witness' leases
+			b.run(500 * time.Millisecond) // runs on the witness's leases
 			if got := b.core[nodeA].Status().Guests[0]; got.Deadline <= b.now {
 				t.Fatal("the witness does not renew")
 			}
@@ -199,7 +200,7 @@ func TestPromiseOutlivesRestart(t *testing.T) {
 	}
 }
 
-// What the engine said while the store failed is processed later, and in order.
+// Engine events received while the store is failing are replayed later, in order.
 func TestEngineEventsSurviveStoreFailure(t *testing.T) {
 	b := newBench(t, ModeWitness)
 	b.guest()
@@ -229,7 +230,7 @@ func TestEngineEventsSurviveStoreFailure(t *testing.T) {
 	}
 }
 
-// Store failures never let a message out, and durable actions come first.
+// Durable actions come first in a list, and no message is sent after the store fails.
 func TestNothingLeavesBeforeItIsStored(t *testing.T) {
 	b := newBench(t, ModeWitness)
 	b.guest()
@@ -303,7 +304,7 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-// A node that was alone goes on running its guests when a peer joins.
+// A standalone node keeps running its guests when a peer joins.
 func TestJoin(t *testing.T) {
 	c, err := NewCore(Setup{Self: nodeA, Boot: 1, Timing: DefaultTiming()})
 	if err != nil {
@@ -325,8 +326,8 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// A node that has lost its record of a guest, which the others still have, owns it again at
-// an epoch above theirs, and not before the peer has heard of that.
+// A node that lost its record of a guest can re-add the guest at an epoch above the other voters',
+// but may not run it until the peer has acknowledged that.
 func TestOwnAgain(t *testing.T) {
 	for _, level := range []Level{LevelNone, LevelRestart} {
 		b := newBench(t, ModeWitness)
@@ -357,7 +358,7 @@ func TestOwnAgain(t *testing.T) {
 	}
 }
 
-// A guest that nobody may take over survives the loss of all other voters.
+// An unprotected guest keeps running when all other voters are lost.
 func TestUnprotectedGuestNeedsNoLease(t *testing.T) {
 	b := newBench(t, ModeWitness)
 	b.feed(nodeA, Own{Record: Record{Guest: "web", Run: true}})
@@ -396,13 +397,13 @@ func TestBadSetups(t *testing.T) {
 	}
 }
 
-// What a former owner said before it knew that its guest was taken over and
-// removed does not bring the guest back, although it arrives last.
+// A delayed heartbeat from a former owner does not bring back a guest that has since failed over
+// and been removed.
 func TestLateHeartbeatAfterRemoval(t *testing.T) {
 	b := newBench(t, ModeBias)
-	b.guest() // a's; b decides
+	b.guest() // A owns the guest; B is the preferred node
 	b.part(nodeA, nodeB)
-	b.run(4 * second) // b took it over
+	b.run(4 * second) // B takes the guest over
 	said := func(list []Action, what func(Message) bool) (found Message) {
 		for _, a := range list {
 			if send, ok := a.(Send); ok && what(send.Message) {

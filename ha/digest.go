@@ -5,9 +5,9 @@ import (
 	"math"
 )
 
-// digest collects a canonical encoding of a state. Times are written relative
-// to now and cut off where they stop to matter, sequence numbers relative to
-// the newest, so that states that behave alike look alike.
+// digest builds a canonical encoding of a state, so that states that behave the same encode the
+// same. Times are relative to now and clamped where they no longer matter. Sequence numbers are
+// relative to the newest.
 type digest struct {
 	buf []byte
 	now Time
@@ -31,7 +31,7 @@ func (d *digest) flags(bits ...bool) {
 	d.num(n)
 }
 
-// time writes an age or a time left; beyond the cap either way is all the same.
+// time encodes t relative to now, clamped to cap in both directions.
 func (d *digest) time(t Time) {
 	if t == Forever {
 		d.buf = binary.AppendVarint(d.buf, math.MaxInt64)
@@ -114,9 +114,8 @@ func (d *digest) candidacy(k *candidacy) {
 	}
 }
 
-// Digest is a canonical encoding of everything that influences what the core
-// does from now on: equal digests mean equal behaviour. Notes already given and
-// the undo state are left out.
+// Digest returns a canonical encoding of all state that affects the core's future behaviour: cores
+// with equal digests behave the same. Notes already emitted and the undo state are left out.
 func (c *Core) Digest(now Time) string {
 	d := &digest{now: now, cap: max(c.pace.patience+Time(c.cluster.FenceDelay), Time(c.timing.Grace)) + 1}
 	d.voter(&c.voter)
@@ -147,7 +146,7 @@ func (c *Core) Digest(now Time) string {
 	return string(d.buf)
 }
 
-// Digest: see Core.Digest.
+// Digest returns a canonical encoding of the witness's state. See Core.Digest.
 func (w *Witness) Digest(now Time) string {
 	d := &digest{now: now, cap: w.longest(w.window) + 1}
 	d.voter(&w.voter)

@@ -1,21 +1,32 @@
-// Package ha decides which node may run a guest, and does nothing else.
+// Package ha implements the lease protocol that decides which node may run a guest, and so prevents
+// split brain.
 //
-// A Core (one per node) and a Witness (one per cluster, optional) are fed
-// events with the local time and answer with actions:
+// A Core (one per node) and a Witness (one per cluster, optional) are state machines. They receive
+// events with the local time and return actions:
 //
 //	actions := core.Step(now, event)
 //
-// Step is pure: no I/O, no clock, no goroutine, and the same inputs always
-// give the same actions in the same order. The caller owns the core from one
-// goroutine and executes the actions in list order (see Action).
+// Step is pure: it does no I/O, reads no clock and starts no goroutine, and the same inputs always
+// produce the same actions in the same order. The caller drives the core from one goroutine and
+// executes the actions in list order (see Action).
 //
-// The package must not know how anything is sent, stored, started or killed.
-// It imports the standard library only.
+// The package must not know how anything is sent, stored, started or killed. It imports only the
+// standard library.
 //
-// Invariants, checked by simulation (ha/sim) and explained in ha/DESIGN.md:
+// # Terms
 //
-//   - at most one node executes a guest at any instant;
-//   - the epoch of a guest only rises, and one epoch has one owner;
-//   - a replica that lacks acknowledged writes is never promoted on its own;
-//   - everything a message says was durable before the message left.
+// The voters are the two nodes and the witness. A guest's owner runs the guest, and its standby
+// holds the replica. The arbiter is the tiebreaker whose vote the standby needs for a failover: the
+// witness, a fencing device, or the node chosen in ModeBias. An incarnation is one run of a voter's
+// process, numbered by Boot. The window (Timing.Window) is how long a voter waits after
+// acknowledging a lease before it treats the lease as expired.
+//
+// # Invariants
+//
+// The simulator (ha/sim) checks these invariants, and ha/DESIGN.md explains them:
+//
+//   - At most one node runs a guest at any instant.
+//   - A guest's epoch only increases, and each epoch has one owner.
+//   - A replica that lacks acknowledged writes is never promoted automatically.
+//   - All state that a message reports is durable before the message is sent.
 package ha

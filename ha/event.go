@@ -1,78 +1,78 @@
 package ha
 
-// Event is what happened. Requests carry an ID that comes back in exactly one
-// Reply; ID 0 asks for no reply.
+// Event is an input to Step. A request carries an ID that is returned in exactly one Reply. A
+// request with ID 0 gets no reply.
 type Event interface{ event() }
 
-// Tick must come at least every Timing.Tick.
+// Tick reports the passing of time. The caller must send one at least every Timing.Tick.
 type Tick struct{}
 
-// Received: a message came in and its sender's identity was checked.
+// Received delivers a message. The caller must have verified the sender's identity.
 type Received struct{ Message Message }
 
-// PersistFailed: an action of the durable kind (Persist, PersistCluster,
-// Erase) of the previous list failed and the rest of that list was dropped. It
-// must be the very next event. The core goes back to its state before that
-// list and says nothing to anyone before the store works again.
+// PersistFailed reports that a durable action (Persist, PersistCluster, Erase) in the previous list
+// failed and that the rest of that list was dropped. It must be the very next event. The core rolls
+// back to its state before that list and sends no message until the store works again.
 type PersistFailed struct{ Err string }
 
-// PeerLink: the connection to the peer came up or broke.
+// PeerLink reports that the connection to the peer came up or went down.
 type PeerLink struct{ Up bool }
 
-// WitnessLink: the connection to the witness came up or broke.
+// WitnessLink reports that the connection to the witness came up or went down.
 type WitnessLink struct{ Up bool }
 
-// Own makes this node the owner of a new guest. Record needs Guest, Run and
-// Level; the core fills in the rest. A guest of which this node has lost its record needs
-// an Epoch, above all that there were; the caller knows that nobody runs or can claim it.
+// AddGuest makes this node the owner of a new guest. The caller sets Guest, Run and Level in
+// Record, and the core fills in the rest. To re-add a guest whose record this node has lost, the
+// caller also sets an Epoch above all earlier ones, and must be sure that no other node runs or can
+// claim the guest.
 type Own struct {
 	ID     uint64
 	Record Record
 }
 
-// Forget removes a guest this node owns; the caller has stopped it. Before
-// Settled follows, a takeover by a standby that cannot hear may still revive it.
+// RemoveGuest removes a guest that this node owns and that the caller has stopped. Until Settled
+// follows, a standby that is cut off may still fail the guest over and so revive it.
 type Forget struct {
 	ID    uint64
 	Guest GuestID
 }
 
-// SetRun changes whether the user wants the guest running.
+// SetRun sets whether the user wants the guest running.
 type SetRun struct {
 	ID    uint64
 	Guest GuestID
 	Run   bool
 }
 
-// SetLevel changes the protection level.
+// SetLevel sets a guest's protection level.
 type SetLevel struct {
 	ID    uint64
 	Guest GuestID
 	Level Level
 }
 
-// SetCluster changes the configuration on one node; the other learns it from
-// heartbeats. Gen must be higher than the present one. A change of nodes is
-// refused while guests live under a witness: set ModeNone first.
+// SetCluster changes the configuration on one node. The peer learns of the change from heartbeats.
+// Gen must be higher than the current generation. Changing the nodes is refused while any guest has
+// an arbiter; set ModeNone first.
 type SetCluster struct {
 	ID      uint64
 	Cluster Cluster
 }
 
-// ReplicaState is the replication engine's word at the owner. InSync=false asks
-// for permission to acknowledge writes the standby lacks: wait for Detached.
-// InSync=true says the standby has everything, and from this event on the
-// engine acknowledges nothing the standby lacks. Epoch is the owner's epoch.
+// ReplicaState is the owner's replication engine reporting on the standby's replica. With InSync
+// false, the engine asks for permission to acknowledge writes that the standby lacks, and must wait
+// for ReplicaDetached. With InSync true, the standby has every write, and from now on the engine
+// acknowledges none that the standby lacks. Epoch is the owner's epoch.
 type ReplicaState struct {
 	Guest  GuestID
 	Epoch  uint64
 	InSync bool
 }
 
-// CandidateState is the replica's word at the standby: Ready if it could be
-// resumed now. Epoch and Sequence name its last complete checkpoint; a replica
-// of another epoch than the guest's is not promoted. Feed it again after every
-// start of the agent.
+// CandidateState reports the state of the local replica on the standby. Ready means that the guest
+// could be resumed from it now. Epoch and Sequence identify its last complete checkpoint; a replica
+// from another epoch than the guest's is not promoted. The caller must send the event again after
+// every agent start.
 type CandidateState struct {
 	Guest    GuestID
 	Ready    bool
@@ -80,31 +80,31 @@ type CandidateState struct {
 	Sequence uint64
 }
 
-// Armed answers a Renew with a non-zero Arm: the guard now enforces a finite
-// deadline, or no QEMU of that guest exists here.
+// Armed answers a Renew with a non-zero Arm. It reports that the guard now enforces a finite
+// deadline, or that the guest has no QEMU on this node.
 type Armed struct {
 	Guest GuestID
 	Arm   uint64
 }
 
-// TakenOver answers TakeOver: the guest was resumed or started from its
-// replica (or, for Run=false, the replica was made the guest's disk).
+// TakenOver answers TakeOver. It reports that the guest was resumed or booted from its replica or,
+// if Run was false, that the replica became the guest's disk.
 type TakenOver struct {
 	Guest GuestID
 	Epoch uint64
 }
 
-// Fenced answers Fence. OK only if the device confirmed that the node is off,
-// after the Fence was ordered.
+// Fenced answers Fence. OK may be set only if the device confirmed, after the Fence action was
+// emitted, that the node is powered off.
 type Fenced struct {
 	ID  uint64
 	OK  bool
 	Err string
 }
 
-// Promote is an operator's order to run the guest here. ConfirmPeerOff is the
-// operator's word that the owner is off and stays off until it can be reached.
-// AcceptOutdated allows a replica that is known to lack writes or not ready.
+// Promote is an operator's request to run the guest on this node. With ConfirmPeerOff, the operator
+// asserts that the peer is powered off and stays off until it can be reached again. AcceptOutdated
+// allows a replica that is not ready or is known to lack writes.
 type Promote struct {
 	ID             uint64
 	Guest          GuestID
@@ -112,9 +112,9 @@ type Promote struct {
 	AcceptOutdated bool
 }
 
-// Handover gives a guest to the peer. The caller has stopped it for good here
-// (its guard revoked) and the peer has all of it: a replica in sync, or the
-// whole state of a finished migration (Streamed).
+// Switchover transfers ownership of a guest to the peer. The caller must have stopped the guest
+// permanently on this node and revoked its guard's lease. The peer must have all of the guest's
+// state: either a replica that is in sync, or the result of a completed migration (Streamed).
 type Handover struct {
 	ID       uint64
 	Guest    GuestID
@@ -139,7 +139,7 @@ func (Fenced) event()         {}
 func (Promote) event()        {}
 func (Handover) event()       {}
 
-// requestID is the ID to answer, 0 for events that are no requests.
+// requestID returns the ID of a request, or 0 if the event is not a request.
 func requestID(ev Event) uint64 {
 	switch e := ev.(type) {
 	case Own:
@@ -160,8 +160,8 @@ func requestID(ev Event) uint64 {
 	return 0
 }
 
-// keepsOn says whether the core itself must process the event again after a
-// failed persist: the local engine will not repeat it.
+// needsReplay reports whether the core must replay the event after a failed persist, because the
+// caller will not send it again.
 func keepsOn(ev Event) bool {
 	switch ev.(type) {
 	case ReplicaState, CandidateState, Armed, TakenOver, Fenced, PeerLink, WitnessLink:

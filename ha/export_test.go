@@ -1,9 +1,9 @@
 package ha
 
-// Mutant is one rule switched off.
+// Mutant is a set of disabled protocol rules.
 type Mutant = mutant
 
-// The mutants of mutant.go.
+// The mutants of mutant.go, exported for external tests.
 const (
 	MutantLeaseFromReceipt   = mutantLeaseFromReceipt
 	MutantNoPromise          = mutantNoPromise
@@ -35,16 +35,16 @@ const (
 	MutantUnheardOwner       = mutantUnheardOwner
 )
 
-// Mutate switches rules off in a fresh core.
+// Mutate disables rules in a new core.
 func (c *Core) Mutate(m Mutant) { c.mutate(m) }
 
-// Mutate switches rules off in a fresh witness.
+// Mutate disables rules in a new witness.
 func (w *Witness) Mutate(m Mutant) { w.mutate(m) }
 
-// LeaveOut drops a term of the window.
+// OmitWindowTerm removes one term ("drift", "stop" or "tick") from the core's window.
 func (c *Core) LeaveOut(term string) { c.leaveOut(term) }
 
-// LeaveOut drops a term of the window.
+// OmitWindowTerm removes one term ("drift", "stop" or "tick") from the witness's window.
 func (w *Witness) LeaveOut(term string) { w.leaveOut(term) }
 
 func (v *voter) leaveOut(term string) {

@@ -2,22 +2,22 @@ package ha
 
 import "fmt"
 
-// This file is the third vote without a third machine: a device that confirms
-// that the other node is off (ModeFence), or the word given to one node
-// beforehand (ModeBias). See ha/DESIGN.md, Fencing and Bias.
+// This file implements the tiebreakers that need no third machine: a fencing device that confirms
+// that the peer is powered off (ModeFence), and a preferred node chosen in advance (ModeBias). See
+// "Fencing" and "Bias" in ha/DESIGN.md.
 
-// shot is the outstanding order to switch the peer off.
+// fenceState tracks the fence operations against the peer.
 type shot struct {
-	id    uint64 // 0: none
-	heard bool   // the peer was heard since: what it says of the time after is unknown
-	last  uint64 // highest id used
-	again Time   // not before, after one that failed
-	off   Time   // when the peer was last confirmed to be off
+	id    uint64 // outstanding operation, or 0
+	heard bool   // the peer sent a heartbeat since the operation began, so it may be back
+	last  uint64 // highest ID used
+	again Time   // earliest retry after a failure
+	off   Time   // when the peer was last confirmed off
 }
 
-// aloneObstacle keeps a node from acting on its own vote. A node that started
-// must first hear its peer, and the peer must know that: while it was off, the
-// peer may have gone on without it, or an operator may have moved the guest.
+// witnesslessBlocker returns what prevents a failover in ModeFence or ModeBias. After startup, this
+// node and its peer must first have seen each other: while this node was down, the peer may have
+// continued without it, or an operator may have moved the guest.
 func (c *Core) aloneObstacle(g *guest) (Verdict, func() string) {
 	if (!c.knows || c.contact(g.rec.Owner).boot == 0) && !c.mutant.has(mutantUnheardOwner) {
 		return OwnerUnheard, func() string {
@@ -38,8 +38,8 @@ func (c *Core) aloneObstacle(g *guest) (Verdict, func() string) {
 	return "", nil
 }
 
-// takeByBias takes a guest over on this node's own vote: its owner runs on
-// leases of this node only, and the last one has ended.
+// takeOverByBias fails a guest over on this node's vote alone. That is safe because only this node
+// grants the owner's leases, and the last lease has expired.
 func (c *Core) takeByBias(g *guest) {
 	former := g.rec.Owner
 	c.become(g, g.rec.Epoch+1, "")
@@ -49,8 +49,8 @@ func (c *Core) takeByBias(g *guest) {
 	})
 }
 
-// aim wants the owner switched off. Until the shot has ended this node
-// acknowledges nothing of the guest, so that its record stays what it decided on.
+// fenceOwner fences the guest's owner. Until the operation ends, this node acknowledges nothing for
+// the guest, so that the record on which it based the decision cannot change.
 func (c *Core) aim(g *guest) {
 	c.shoot()
 	g.cand.shooting = true
@@ -71,9 +71,9 @@ func (c *Core) shoot() {
 	c.do(Fence{ID: c.shot.id, Node: c.peer()})
 }
 
-// defend switches a silent peer off before that one does the same to this node:
-// when it could take a guest of this node over, or when a guest's writes wait
-// until its replica can no longer be promoted.
+// fencePreemptively fences an unreachable peer before the peer fences this node. It does so if the
+// peer could take over one of this node's guests, or if a guest's writes are blocked until the
+// peer's replica can no longer be promoted.
 func (c *Core) defend() {
 	peer := c.peer()
 	if c.cluster.Mode != ModeFence || peer == "" || c.now < c.shot.again || c.hears(peer) || c.now-max(c.contact(peer).at, c.since) <= c.pace.patience+c.fenceDelay() {
@@ -91,22 +91,22 @@ func (c *Core) defend() {
 	}
 }
 
-// stalled: the guest's writes wait until the peer's replica is outdated at a
-// peer that answers, or until the peer is off.
+// writesStalled reports whether the guest's writes are blocked until the peer either stores that
+// its replica is outdated or is powered off.
 func (c *Core) stalled(g *guest) bool {
 	return g.rec.Owner == c.self && g.rec.Bound == FenceVote && g.hold.detach && g.rec.Outdated && !c.known(g)
 }
 
-// exposed: the guest runs here and the peer, not known to be off, could take it
-// over.
+// isClaimable reports whether the guest runs here and could be taken over by the peer, which is not
+// known to be powered off.
 func (c *Core) exposed(g *guest) bool {
 	r := &g.rec
 	return r.Owner == c.self && r.Bound == FenceVote && r.Run && !r.Gone && !r.Outdated && g.hold.sure &&
 		c.shot.off <= c.contact(c.peer()).at
 }
 
-// fenceDelay is how much longer than the window this node waits before it
-// shoots: the owner of guests goes first, of two owners the first node.
+// fenceDelay returns how long this node waits beyond the window before it fences the peer. The node
+// that owns protected guests fences first. If both do, the cluster's first node does.
 func (c *Core) fenceDelay() Time {
 	mine, theirs := false, false
 	for i := range c.guests {
@@ -122,7 +122,7 @@ func (c *Core) fenceDelay() Time {
 	return Time(c.cluster.FenceDelay)
 }
 
-// fenced is the end of a shot.
+// onFenced handles the result of a fence operation.
 func (c *Core) fenced(e Fenced) {
 	if e.ID == 0 || e.ID != c.shot.id {
 		return
@@ -148,9 +148,9 @@ func (c *Core) fenced(e Fenced) {
 	}
 }
 
-// shotEnded decides about one guest of the node that was shot at. What was
-// known of it when the shot was ordered still holds, but the user of this node
-// or its replica may have changed.
+// finishFenceFailover decides whether to take over one guest of the fenced node. What was known
+// about the owner when fencing began still holds, but the user's settings or the local replica may
+// have changed.
 func (c *Core) shotEnded(g *guest, e Fenced) {
 	g.cand.shooting = false
 	if !e.OK {

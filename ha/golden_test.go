@@ -9,8 +9,8 @@ import (
 
 const second = time.Second
 
-// TestDecisions plays short stories and compares every decision, and every
-// reason given for not deciding, with the log under testdata.
+// TestDecisions runs short scenarios and compares every decision, and every reason for not
+// deciding, with the golden logs in testdata.
 func TestDecisions(t *testing.T) {
 	for name, story := range map[string]struct {
 		mode Mode
@@ -147,7 +147,7 @@ func TestDecisions(t *testing.T) {
 	}
 }
 
-// tell plays a story and compares its log.
+// runGolden runs a scenario and compares its log with the golden file.
 func tell(t *testing.T, name string, mode Mode, play func(b *bench)) {
 	b := newBench(t, mode)
 	play(b)

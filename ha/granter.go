@@ -5,8 +5,7 @@ import (
 	"sort"
 )
 
-// renew is the granter's rule for one renewal. It is the same for a node and
-// for the witness.
+// grantRenewal grants or refuses one lease renewal. Nodes and the witness apply the same rule.
 func (v *voter) renew(from NodeID, r Record) Grant {
 	r = r.shared()
 	grant := Grant{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev}
@@ -29,7 +28,7 @@ func (v *voter) renew(from NodeID, r Record) Grant {
 		if r.newerThan(g.rec) || v.mutant.has(mutantOldRevision) {
 			g.adopt(r)
 		}
-		// One that was stored by an older version of this agent lacks its length.
+		// A record stored by an older release of this agent lacks the lease length.
 		g.rec.Lease = v.longer(g.rec.Lease, r.Lease)
 	}
 	grant.OK, grant.Verdict = true, Granted
@@ -53,8 +52,8 @@ func (v *voter) refuses(g *guest, from NodeID, r Record) Verdict {
 	return ""
 }
 
-// adopt copies what the owner wrote and keeps what is local, as long as the
-// epoch stays.
+// adopt replaces the guest's record with the owner's version. The local fields survive unless the
+// epoch changes.
 func (g *guest) adopt(r Record) {
 	local := g.rec
 	g.rec = r.shared()
@@ -64,7 +63,7 @@ func (g *guest) adopt(r Record) {
 	}
 }
 
-// receive handles the guests of a heartbeat and answers it.
+// acknowledge processes the records in a heartbeat and returns the Ack.
 func (v *voter) receive(hb Heartbeat) Ack {
 	ack := Ack{From: v.self, FromBoot: v.boot, Boot: hb.Boot, Seq: hb.Seq, Lengths: true}
 	for _, r := range hb.Handovers {
@@ -83,8 +82,8 @@ func (v *voter) receive(hb Heartbeat) Ack {
 	return ack
 }
 
-// handed stores the gift of a guest by its owner. Becoming the new owner is up
-// to the node itself.
+// storeSwitchover records that a guest's owner transferred it to another node. It ignores a
+// transfer to this voter, which Core.acceptSwitchover handles.
 func (v *voter) handed(from NodeID, r Record) {
 	g := v.find(r.Guest)
 	if g == nil || r.Owner == v.self || g.rec.Owner != from || g.rec.Epoch+1 != r.Epoch {
@@ -93,8 +92,8 @@ func (v *voter) handed(from NodeID, r Record) {
 	g.adopt(r)
 }
 
-// dropTombstones removes guests whose owner no longer lists them: it does so
-// only after every voter has acknowledged the removal.
+// dropTombstones deletes removed guests that their owner no longer lists. The owner stops listing a
+// guest only after every voter has acknowledged the removal.
 func (v *voter) dropTombstones(hb Heartbeat) {
 	for i := len(v.guests) - 1; i >= 0; i-- {
 		rec := v.guests[i].rec
@@ -104,8 +103,8 @@ func (v *voter) dropTombstones(hb Heartbeat) {
 	}
 }
 
-// lists reports whether a heartbeat renews a guest. Senders sort renewals by guest, which makes
-// the usual case fast, but the answer does not depend on it.
+// containsGuest reports whether a heartbeat renews a guest. Senders sort renewals by guest, which
+// makes the usual case fast, but the result does not depend on the order.
 func lists(renewals []Record, id GuestID) bool {
 	if i := sort.Search(len(renewals), func(i int) bool { return renewals[i].Guest >= id }); i < len(renewals) && renewals[i].Guest == id {
 		return true
@@ -118,7 +117,7 @@ func lists(renewals []Record, id GuestID) bool {
 	return false
 }
 
-// objection is the witness' rule for asks and claims; "" means it grants.
+// claimRefusal returns why the witness refuses an Ask or a Claim, or "" if it agrees.
 func (v *voter) objection(g *guest, from NodeID, epoch uint64, force bool) (Verdict, string) {
 	r := g.rec
 	switch {
@@ -129,7 +128,7 @@ func (v *voter) objection(g *guest, from NodeID, epoch uint64, force bool) (Verd
 	case r.Epoch+1 != epoch:
 		return WrongEpoch, fmt.Sprintf("epoch %d does not follow epoch %d of %s", epoch, r.Epoch, r.Owner)
 	}
-	// First of all whether the owner lives: then nobody has to do anything.
+	// Check the lease first: if the owner is alive, nothing else needs attention.
 	if verdict, reason := v.leaseObjection(g); verdict != "" && !(force && v.mutant.has(mutantForceBreaksLeases)) {
 		return verdict, reason()
 	}
@@ -150,7 +149,8 @@ func (v *voter) objection(g *guest, from NodeID, epoch uint64, force bool) (Verd
 	return "", ""
 }
 
-// leaseObjection holds while a lease this voter acknowledged may be alive.
+// leaseBlocker returns a verdict while a lease that this voter acknowledged may still be valid, and
+// "" afterwards.
 func (v *voter) leaseObjection(g *guest) (Verdict, func() string) {
 	switch {
 	case v.now-g.granted > v.windowOf(&g.rec):

@@ -97,7 +97,7 @@ func TestClaimRule(t *testing.T) {
 		change  func(*Record)
 		from    NodeID
 		epoch   uint64
-		granted Time // age of the last acknowledgement
+		granted Time // time since the last acknowledgement
 		force   bool
 		want    Verdict
 	}{
@@ -157,7 +157,7 @@ func TestOldMessagesAreDropped(t *testing.T) {
 	}
 }
 
-// A refusal is final for its claim, whatever changes afterwards.
+// A refused claim stays refused, whatever changes afterwards.
 func TestRefusalIsFinal(t *testing.T) {
 	w, err := NewWitness(WitnessSetup{Self: third, Boot: 4, Timing: DefaultTiming(), Records: []Record{
 		{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: third, Run: true, Level: LevelResume},
@@ -178,13 +178,13 @@ func TestRefusalIsFinal(t *testing.T) {
 		boot, id, to uint64
 		answered, ok bool
 	}{
-		{time.Second, 1, 1, 4, true, false},       // restart wait
+		{time.Second, 1, 1, 4, true, false},       // within the restart wait
 		{10 * time.Second, 1, 1, 4, true, false},  // the same claim again
-		{10 * time.Second, 1, 2, 3, true, false},  // for an earlier witness
-		{10 * time.Second, 1, 1, 4, false, false}, // older than the newest
-		{10 * time.Second, 2, 1, 4, true, true},   // a new one
+		{10 * time.Second, 1, 2, 3, true, false},  // addressed to an earlier witness incarnation
+		{10 * time.Second, 1, 1, 4, false, false}, // older than the newest claim
+		{10 * time.Second, 2, 1, 4, true, true},   // a new claim
 		{11 * time.Second, 2, 1, 4, true, true},   // repeated: granted again
-		{11 * time.Second, 1, 9, 4, false, false}, // of an earlier incarnation
+		{11 * time.Second, 1, 9, 4, false, false}, // from an earlier incarnation
 		{11 * time.Second, 3, 1, 99, true, true},  // after a restart of the new owner
 	} {
 		answered, ok := claim(c.at, c.boot, c.id, c.to)

@@ -1,30 +1,30 @@
 package ha
 
-// guest is everything one voter knows about a guest. Plain values only, but for
-// what a node alone has: copyGuests makes copies.
+// guest is one voter's state for one guest. All fields are plain values except nodeRoles, so use
+// copyGuests to copy guests.
 type guest struct {
 	rec   Record
-	saved bool // between two steps: rec is what the store holds, as far as we know
+	saved bool // between steps: the store is believed to hold rec
 
-	// granted is when this voter last acknowledged a lease of the guest, at the
-	// earliest its own start: acknowledgements of an earlier incarnation are not
-	// known any more. So one comparison is lease wait and restart wait in one.
+	// lastGranted is when this voter last acknowledged a lease for the guest. It starts at the
+	// voter's own start time, because the acknowledgements of earlier incarnations are not stored.
+	// One comparison therefore covers both the lease wait and the restart wait.
 	granted Time
 
 	note Verdict
 
-	// A witness, which may vote on thousands of guests, has none.
+	// nodeRoles is nil on a witness, which may vote on thousands of guests.
 	*part
 }
 
-// part is what a node may be to a guest: its owner, or its standby.
+// nodeRoles is the per-guest state that only a node has, as owner or as standby.
 type part struct {
 	hold holding
 	cand candidacy
 }
 
-// copyGuests makes dst an independent copy of src, reusing its memory. What lies
-// beyond dst's length is taken for its own: nobody else may point to its parts.
+// copyGuests returns a deep copy of src that reuses dst's memory. It also reuses the nodeRoles
+// between dst's length and its capacity, so nothing else may point to those.
 func copyGuests(dst, src []guest) []guest {
 	spare := dst[:cap(dst)]
 	dst = dst[:0]
@@ -41,53 +41,54 @@ func copyGuests(dst, src []guest) []guest {
 	return dst
 }
 
-// holding is the owner's side: leases and what the other voters have stored.
+// ownerState is the owner's state for a guest: its leases and the revisions that other voters have
+// stored.
 type holding struct {
-	peer       Time   // deadline the peer's acknowledgements give
-	witness    Time   // deadline the witness' acknowledgements give
-	from       NodeID // the witness the two witness fields are about
+	peer       Time   // end of the lease granted by the peer
+	witness    Time   // end of the lease granted by the witness
+	from       NodeID // the witness that witnessDeadline and witnessRev refer to
 	peerRev    uint64 // highest revision the peer has stored
-	shotRev    uint64 // revision when the outstanding shot at the peer was ordered
-	goneBoot   uint64 // with goneBeat: heartbeats of the peer from before it knew that the guest is gone
+	shotRev    uint64 // revision when the outstanding fence operation began
+	goneBoot   uint64 // with removalSeq: the peer's last heartbeat from before it knew of the removal
 	goneBeat   uint64
-	offRev     uint64 // the peer was off after this revision: it cannot claim before it hears it
+	offRev     uint64 // the peer was off after this revision, so must see it before claiming
 	witnessRev uint64 // highest revision the witness has stored
-	deadline   Time   // last one given to the guard
-	renewed    Time   // when it was given
-	quiet      Time   // no lease may be used before: own acknowledgements of the former owner's leases
-	since      Time   // when the ownership began, or was lost to the peer, if in this incarnation
-	leaseRev   uint64 // revision that gave leases their present length
-	length     Time   // of the lease that was acknowledged last
-	arm        uint64 // non-zero: the guard is being moved from Forever to a lease
-	armFor     NodeID // the witness it is being moved to
+	deadline   Time   // last deadline passed to the guard
+	renewed    Time   // when that deadline was passed
+	quiet      Time   // no lease is used before this: the former owner's leases may be valid
+	since      Time   // when this incarnation gained ownership or lost it to the peer
+	leaseRev   uint64 // revision that set the current lease length
+	length     Time   // length of the last acknowledged lease
+	arm        uint64 // non-zero while the guard switches from Forever to a lease
+	armFor     NodeID // the arbiter that grants that lease
 	armSent    bool
-	sure       bool // without a lease: nobody promoted the guest while we were away
-	takeSent   bool // TakeOver was emitted by this incarnation
-	detach     bool // the engine waits for Detached
-	attach     bool // the engine waits for Attached
+	sure       bool // without a lease: the peer did not promote the guest while this node was down
+	takeSent   bool // this incarnation has emitted TakeOver
+	detach     bool // the engine waits for ReplicaDetached
+	attach     bool // the engine waits for ReplicaAttached
 	settled    uint64
-	given      uint64 // the first heartbeat that told of a handover by this node
+	given      uint64 // Seq of the first heartbeat that announced a switchover
 }
 
-// candidacy is the standby's side.
+// candidacy is the standby's state for a guest: its replica and any failover in progress.
 type candidacy struct {
 	ready    bool
 	epoch    uint64
 	sequence uint64
 
-	askFirst uint64 // Seq of this candidacy's first question, 0: none
+	askFirst uint64 // Seq of the first Ask, or 0
 	askedAt  Time
-	claimID  uint64 // outstanding claim, 0: none
+	claimID  uint64 // outstanding claim, or 0
 	claimTo  uint64
-	claimAt  Time // last sending
-	shooting bool // waits for the outstanding shot; no lease or revision is acknowledged
+	claimAt  Time // when the claim was last sent
+	shooting bool // fencing is in progress; no lease or revision is acknowledged
 	force    bool
-	accept   bool   // with force: the operator accepts the loss of writes
-	forceID  uint64 // request to answer
+	accept   bool   // with force: the operator accepts losing writes
+	forceID  uint64 // ID of the Promote request to answer
 	forceEnd Time
 }
 
-// ended clears all but the replica's own state.
+// reset returns a candidacy that retains only the state of the replica.
 func (c candidacy) ended() candidacy {
 	return candidacy{ready: c.ready, epoch: c.epoch, sequence: c.sequence}
 }

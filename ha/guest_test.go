@@ -2,8 +2,8 @@ package ha
 
 import "testing"
 
-// A copy, into memory that was used before, shares no part with what it is a
-// copy of, nor do two of its guests.
+// A copy into reused memory shares no nodeRoles with the original, and no two guests of the copy
+// share theirs.
 func TestCopiesOfGuestsShareNothing(t *testing.T) {
 	table := voter{node: true}
 	for _, id := range []GuestID{"a", "b", "c", "d"} {
@@ -34,7 +34,7 @@ func TestCopiesOfGuestsShareNothing(t *testing.T) {
 	check("four", "abcd")
 	table.remove("b")
 	check("one less", "acd")
-	copied.remove("a") // what lies beyond its end is reused by the next copy
+	copied.remove("a") // the next copy reuses the spare capacity
 	copied.remove("d")
 	check("after removals in the copy", "acd")
 	table.add("b").hold.settled = 'b'

@@ -2,7 +2,7 @@ package ha
 
 import "fmt"
 
-// hold is the owner's step for one guest.
+// stepOwner advances the state machine for one guest that this node owns.
 func (c *Core) hold(g *guest) {
 	if g.rec.Gone {
 		c.settled(g)
@@ -14,7 +14,7 @@ func (c *Core) hold(g *guest) {
 	c.lease(g)
 }
 
-// acked is the owner's side of an acknowledgement: leases and stored revisions.
+// onAck records the leases that an Ack grants and the revisions that it confirms as stored.
 func (c *Core) acked(m Ack) {
 	for i := range c.guests {
 		if g := &c.guests[i]; g.rec.Handed && m.From == c.peer() && g.part != nil && g.hold.given != 0 && m.Seq >= g.hold.given {
@@ -35,7 +35,7 @@ func (c *Core) acked(m Ack) {
 			g.hold.goneBoot, g.hold.goneBeat = m.FromBoot, m.Beat
 		}
 		var deadline Time
-		if grant.Rev >= g.hold.leaseRev || c.mutant.has(mutantAnyLength) { // else its voter waits for leases of another length
+		if grant.Rev >= g.hold.leaseRev || c.mutant.has(mutantAnyLength) { // otherwise the voter waits for a different lease length
 			g.hold.length = c.pace.leaseBy(m.Lengths, Time(c.timing.Lease))
 			deadline = c.leaseFrom(m.Seq, g.hold.length)
 		}
@@ -64,8 +64,8 @@ func (c *Core) grantedBy(g *guest, from NodeID, rev uint64, deadline Time) {
 	h.sure = true
 }
 
-// leaser is the witness whose acknowledgements count for the guest: the one it
-// is bound to, else the one it is to be bound to.
+// leaseArbiter returns the arbiter whose acknowledgements count for the guest: the one that the
+// guest is bound to, or else the one that it is about to be bound to.
 func (c *Core) leaser(g *guest) NodeID {
 	if g.rec.Bound != "" {
 		return g.rec.Bound
@@ -73,8 +73,8 @@ func (c *Core) leaser(g *guest) NodeID {
 	return c.wants(g)
 }
 
-// known says whether a voter whose vote a claim would need has stored the
-// owner's present revision.
+// isRevisionStored reports whether at least one voter that a claim would need has stored the
+// owner's current revision.
 func (c *Core) known(g *guest) bool {
 	h := &g.hold
 	if g.rec.Bound == "" && g.rec.Arbiter == "" {
@@ -87,14 +87,14 @@ func (c *Core) known(g *guest) bool {
 		(g.rec.Bound == FenceVote && h.offRev == g.rec.Rev)
 }
 
-// both says whether every voter of the guest has stored the present revision.
+// isStoredEverywhere reports whether every voter of the guest has stored the current revision.
 func (c *Core) both(g *guest) bool {
 	h := &g.hold
 	return h.peerRev == g.rec.Rev && (g.rec.Bound == "" || (h.from == g.rec.Bound && h.witnessRev == g.rec.Rev))
 }
 
-// settled tells the engine that the replica is durably outdated, or that the peer has
-// heard that it counts, and others that the latest change cannot be lost.
+// reportSettled emits ReplicaDetached, ReplicaAttached and Settled once the other voters have
+// stored the revision that each depends on.
 func (c *Core) settled(g *guest) {
 	known := c.known(g)
 	g.rec.Alone = g.rec.Bound == FenceVote && g.rec.Outdated && (known || g.rec.Alone)
@@ -112,7 +112,8 @@ func (c *Core) settled(g *guest) {
 	}
 }
 
-// deadline is until when the acknowledgements received let the guest execute.
+// deadline returns until when the acknowledgements received allow the guest to run, or 0 if it may
+// not run.
 func (c *Core) deadline(g *guest) Time {
 	h := &g.hold
 	if g.rec.Owner != c.self || g.rec.Gone {
@@ -124,30 +125,32 @@ func (c *Core) deadline(g *guest) Time {
 		}
 		return 0
 	}
-	if c.leaser(g) == c.peer() { // who waits for its own leases only, not for those of a former witness
+	if c.leaser(g) == c.peer() { // in ModeBias the peer waits only for its own leases, not a former witness's
 		return h.peer
 	}
 	return max(h.peer, h.witness)
 }
 
-// perhapsTaken: the peer may have taken the guest over while this node was off.
+// mayHaveFailedOver reports whether the peer may have fenced this node and taken the guest over
+// while this node was down.
 func perhapsTaken(c *Core, g *guest) bool {
 	return g.rec.Bound == FenceVote && !g.rec.Alone && !c.mutant.has(mutantFencedColdStart)
 }
 
-// starts: this node has just started, and the guest runs without a lease as soon as the
-// peer has spoken, or has had its time to.
+// inStartupGrace reports whether this node has just started and will run the guest without a lease
+// as soon as the peer answers or Timing.Grace has passed.
 func starts(c *Core, g *guest) bool {
 	return c.unleased(g) && !perhapsTaken(c, g) && c.now-c.start <= Time(c.timing.Grace)
 }
 
-// unleased: the guest runs without a lease, because nobody can take it over
-// while this node may execute.
+// needsNoLease reports whether the guest runs without a lease, because the peer cannot take it over
+// while this node is powered on.
 func (c *Core) unleased(g *guest) bool {
 	return (g.rec.Bound == "" || g.rec.Bound == FenceVote) && g.hold.arm == 0
 }
 
-// lease passes a risen deadline on.
+// publishLease emits Renew when the guest's deadline has advanced, or TakeOver for the first lease
+// of a new owner.
 func (c *Core) lease(g *guest) {
 	h, r := &g.hold, g.rec
 	d := c.deadline(g)
@@ -163,14 +166,14 @@ func (c *Core) lease(g *guest) {
 		h.takeSent, h.deadline = true, d
 		c.do(TakeOver{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level})
 	case d > h.deadline || (h.arm != 0 && !h.armSent) || (d == Forever && c.now-h.renewed > Time(c.timing.Lease)/2):
-		// Forever is said again and again: a guard that missed it hears it later.
+		// Forever is repeated periodically, in case the guard missed it.
 		h.deadline, h.renewed = d, c.now
 		h.armSent = h.arm != 0
 		c.do(Renew{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Arm: h.arm})
 	}
 	if d == Forever {
 		if c.shot.id != 0 && (c.stalled(g) || c.exposed(g)) {
-			return // what matters now is the shot
+			return // keep the verdict about the fence operation
 		}
 		c.explain(g, NoLeased, func() string {
 			if r.Bound == FenceVote {
@@ -200,7 +203,8 @@ func (c *Core) whyUnleased(g *guest) string {
 	return fmt.Sprintf("neither %s nor %s acknowledges the lease of epoch %d", c.peer(), c.leaser(g), g.rec.Epoch)
 }
 
-// replicaState is the engine's word about the replica on the standby.
+// onReplicaState marks the standby's replica outdated or in sync, as the replication engine
+// reports.
 func (c *Core) replicaState(e ReplicaState) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner != c.self || g.rec.Epoch != e.Epoch || g.rec.Gone {
@@ -220,8 +224,7 @@ func (c *Core) replicaState(e ReplicaState) {
 	}
 }
 
-// changed gives the owner's new version of a record its number and hurries it
-// to the other voters.
+// bumpRevision numbers a change to an owned record and has it sent to the other voters immediately.
 func (c *Core) changed(g *guest) {
 	g.rec.Rev++
 	c.urgent = true

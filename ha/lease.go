@@ -2,30 +2,30 @@ package ha
 
 import "time"
 
-// The length of leases is the cluster's (Cluster.Lease), and can change while guests
-// run. What a voter waits for after an acknowledgement is the length that the guest's
-// record has *there*, stored. So the owner
+// The lease length is a cluster setting (Cluster.Lease) that can change while guests run. After an
+// acknowledgement, a voter waits for the length in its own stored copy of the guest's record. The
+// owner therefore
 //
-//   - counts a longer lease only from acknowledgements of the longer record, and
-//   - shortens the record only once every lease that it was given has no more left
-//     than one of the new length has.
+//   - uses a longer lease only from acknowledgements of the record with the longer length, and
+//   - shortens the length in the record only when no lease that it holds outlasts a lease of the
+//     new length.
 //
-// See ha/DESIGN.md, Length of a lease.
+// See "Length of a lease" in ha/DESIGN.md.
 
-// Bounds of Cluster.Lease. Below, a lease ends before the next acknowledgement on a
-// busy host; above, nobody would call it a takeover.
+// Limits of Cluster.Lease. On a busy host a shorter lease would expire before the next
+// acknowledgement. A longer one would make failover too slow to be useful.
 const (
 	ShortestLease = 500 * time.Millisecond
 	LongestLease  = 30 * time.Second
 )
 
-// pace is what follows from how long leases shall last.
+// timers holds the durations derived from the configured lease length.
 type pace struct {
 	lease Time
-	// beat is how often a node speaks: often enough for a short lease, and for a long
-	// one as often as for a usual one, so that links stay up.
+	// heartbeat is the heartbeat interval. It shrinks for a short lease but does not grow for a
+	// long one, so that connections stay up.
 	beat     Time
-	patience Time // whoever is silent for longer runs nothing under a lease
+	patience Time // a node unreachable for longer holds no valid lease
 }
 
 func (v *voter) paceOf(c Cluster) pace {
@@ -33,8 +33,9 @@ func (v *voter) paceOf(c Cluster) pace {
 	return pace{lease: lease, beat: min(Time(v.timing.Heartbeat), lease/5), patience: v.longest(v.windowFor(c.Lease))}
 }
 
-// leaseBy is how long an acknowledgement lets an owned guest run. A voter that does not
-// know records with lengths waits for a usual lease.
+// grantLength returns how long an acknowledgement lets an owned guest run. A voter from a release
+// without configurable lease lengths waits only for the default length, so its grants are capped at
+// that length.
 func (p pace) leaseBy(lengths bool, usual Time) Time {
 	if !lengths {
 		return min(p.lease, usual)
@@ -49,7 +50,8 @@ func (v *voter) orUsual(length time.Duration) Time {
 	return Time(length)
 }
 
-// longer is the longer one of two lengths of leases; of two equal ones the first.
+// longerLease returns the longer of two lease lengths, or a if they are equal. Zero means the
+// default length.
 func (v *voter) longer(a, b time.Duration) time.Duration {
 	if v.orUsual(b) > v.orUsual(a) {
 		return b
@@ -57,7 +59,8 @@ func (v *voter) longer(a, b time.Duration) time.Duration {
 	return a
 }
 
-// windowOf is how long after an acknowledgement the owner of a record may run the guest.
+// windowOf returns how long after an acknowledgement the record's owner may still be running the
+// guest.
 func (v *voter) windowOf(r *Record) Time { return v.windowFor(r.Lease) }
 
 func (v *voter) windowFor(length time.Duration) Time {
@@ -69,7 +72,7 @@ func (v *voter) windowFor(length time.Duration) Time {
 	return Time(t.Window())
 }
 
-// longest is the longest window of all records, or w.
+// maxWindow returns the longest of w and the windows of all records.
 func (v *voter) longest(w Time) Time {
 	for i := range v.guests {
 		w = max(w, v.windowOf(&v.guests[i].rec))
@@ -77,7 +80,8 @@ func (v *voter) longest(w Time) Time {
 	return w
 }
 
-// fit gives the leases of an owned guest the length that the cluster wants.
+// adjustLeaseLength sets the lease length in an owned guest's record to the cluster's, as soon as
+// that is safe.
 func (g *guest) fit(c *Core) {
 	r, h, want := &g.rec, &g.hold, c.pace.lease
 	if r.Lease == c.cluster.Lease {
@@ -89,7 +93,7 @@ func (g *guest) fit(c *Core) {
 			last = max(last, h.deadline)
 		}
 		if r.Taking || last > c.now+want || c.now <= max(h.quiet, c.start+c.windowOf(r)) {
-			return // one of the present length may be alive, also one of an earlier incarnation
+			return // a longer lease may still be valid, possibly from an earlier incarnation
 		}
 	}
 	r.Lease = c.cluster.Lease

@@ -2,21 +2,21 @@ package ha
 
 import "sort"
 
-// sentBeat is the send time of a heartbeat or claim; leases count from it.
+// sentMessage records when a heartbeat or claim was sent. Leases count from that time.
 type sentBeat struct {
 	seq uint64
 	at  Time
 }
 
-// contact is when a voter was last heard, and its incarnation.
+// contact records when a voter was last seen, and its incarnation.
 type contact struct {
 	id   NodeID
 	at   Time
-	back Time // when it was heard first after a silence
+	back Time // when the voter last became reachable
 	boot uint64
 }
 
-// voters lists the peer and every witness in use, in a fixed order.
+// voters returns the peer followed by every witness in use, in a fixed order.
 func (c *Core) voters() []NodeID {
 	var to []NodeID
 	if p := c.peer(); p != "" {
@@ -71,8 +71,8 @@ func (c *Core) nextSeq() uint64 {
 	return c.seq
 }
 
-// leaseFrom is the deadline an acknowledgement of Seq gives: counted from the
-// send time, because the granter counts its wait from later. 0 if too old.
+// leaseDeadline returns the deadline granted by an acknowledgement of seq, or 0 if seq is too old.
+// The lease counts from the send time, which always precedes the start of the granter's wait.
 func (c *Core) leaseFrom(seq uint64, length Time) Time {
 	if c.mutant.has(mutantLeaseFromReceipt) {
 		return c.now + length
@@ -98,8 +98,8 @@ func (c *Core) heard(id NodeID, boot uint64) {
 	c.contacts[i].boot = max(c.contacts[i].boot, boot)
 }
 
-// contact returns when a voter was last heard and its incarnation; never heard
-// is the start of this core and incarnation 0.
+// contact returns when a voter was last seen, and its incarnation. For a voter never seen it
+// returns this core's start time and incarnation 0.
 func (c *Core) contact(id NodeID) contact {
 	for _, k := range c.contacts {
 		if k.id == id {
@@ -109,15 +109,15 @@ func (c *Core) contact(id NodeID) contact {
 	return contact{id: id, at: c.start}
 }
 
-// hears says whether a voter was heard within the window.
+// isReachable reports whether a voter was seen within the failure timeout.
 func (c *Core) hears(id NodeID) bool {
 	k := c.contact(id)
 	return k.boot != 0 && c.now-k.at <= c.pace.patience
 }
 
-// calm says that the peer alone may hear this heartbeat: it acknowledges, and
-// the witness knows all and was told within a third of a lease. A witness
-// serves many pairs, often over a thin line.
+// canSkipWitness reports whether the next heartbeat may go to the peer alone: the peer is
+// acknowledging, and the witness has every current revision and was sent a heartbeat within the
+// last third of a lease. A witness serves many clusters, often over a slow link.
 func (c *Core) calm() bool {
 	peer := c.peer()
 	if peer == "" || c.urgent || c.now-c.thirdAt >= min(c.pace.lease, Time(c.timing.Lease))/3 || c.now-c.contact(peer).at > 2*c.pace.beat {

@@ -1,113 +1,113 @@
 package ha
 
-// Message is one of Heartbeat, Ack, Ask, AskReply, Claim, ClaimReply. They are
-// plain data for any codec.
+// Message is one of Heartbeat, Ack, Ask, AskReply, Claim and ClaimReply. Messages are plain data,
+// so any codec can encode them.
 type Message interface{ Sender() NodeID }
 
-// Heartbeat is what a node says to its peer and the witness, regularly and at
-// once when something urgent changed.
+// Heartbeat publishes a node's records and requests leases for them. A node sends it to the peer
+// and the witness periodically, and immediately after an urgent change.
 type Heartbeat struct {
 	From      NodeID
 	Boot      uint64 // the sender's incarnation
-	Seq       uint64 // rises within an incarnation
-	To        uint64 // the receiving node's incarnation, 0: not heard yet
+	Seq       uint64 // increases within an incarnation
+	To        uint64 // the peer's incarnation, or 0 if not seen yet
 	Cluster   Cluster
 	Renewals  []Record // every guest the sender owns, running or not
-	Handovers []Record // guests the sender gave away and whose new owner it has not heard yet
+	Handovers []Record // switchovers that the new owner has not acknowledged yet
 }
 
-// Ack answers a heartbeat.
+// Ack answers a Heartbeat.
 type Ack struct {
 	From     NodeID
 	FromBoot uint64 // the acknowledging voter's incarnation
-	Boot     uint64 // echo of the heartbeat
-	Seq      uint64 // echo of the heartbeat
-	Beat     uint64 // if a grant is about a removed guest: every heartbeat of this voter up to this Seq is older than the grant
+	Boot     uint64 // copied from the heartbeat
+	Seq      uint64 // copied from the heartbeat
+	Beat     uint64 // set for a removed guest: this voter's heartbeats up to this Seq predate the grant
 	Grants   []Grant
-	// Lengths: this voter waits for leases as long as the records say. Without it
-	// they count for as long as Timing says at most.
+	// Lengths reports that this voter honours Record.Lease. If it is false, the voter's grants last
+	// at most Timing.Lease.
 	Lengths bool     `msgpack:",omitempty"`
-	Records []Record // guests this voter knows as yours that you did not list
+	Records []Record // guests that this voter has as the receiver's, but the heartbeat omitted
 }
 
-// Grant is the answer to one renewal.
+// Grant is the answer to one lease renewal.
 type Grant struct {
 	Guest   GuestID
-	Epoch   uint64 // echo
-	Rev     uint64 // echo; durable at the granter when OK
+	Epoch   uint64 // copied from the renewal
+	Rev     uint64 // copied from the renewal; durable at the granter if OK
 	OK      bool
-	Record  Record // on refusal: what the granter has durably
+	Record  Record // on refusal: the granter's stored record
 	Verdict Verdict
 }
 
-// Ask is the question before a claim: would you grant it? It changes nothing.
+// Ask asks the witness whether it would grant a Claim, like a Raft pre-vote. It changes no state.
 type Ask struct {
 	From  NodeID
 	Boot  uint64
 	Seq   uint64
 	Guest GuestID
 	Epoch uint64 // the epoch to be claimed
-	Force bool   // an operator confirmed that the owner is off: ignore flags, not leases
+	Force bool   // an operator confirmed that the owner is off: ignore the record's flags, but not leases
 }
 
-// AskReply answers Ask.
+// AskReply answers an Ask. Would reports whether the witness would grant the claim.
 type AskReply struct {
 	From     NodeID
 	FromBoot uint64
-	Boot     uint64 // echo
-	Seq      uint64 // echo
+	Boot     uint64 // copied from the Ask
+	Seq      uint64 // copied from the Ask
 	Guest    GuestID
-	Epoch    uint64 // echo
+	Epoch    uint64 // copied from the Ask
 	Would    bool
-	Record   Record // what the witness has durably
+	Record   Record // the witness's stored record
 	Verdict  Verdict
 	Reason   string
 }
 
-// Claim asks the witness to make the sender the owner. It may be repeated with
-// a higher Seq; all its other fields stay.
+// Claim asks the witness to make the sender the guest's owner. A claim may be resent with a higher
+// Seq and otherwise identical fields.
 type Claim struct {
 	From  NodeID
 	Boot  uint64
-	Seq   uint64 // the lease of a grant counts from this one's send time
-	ID    uint64 // rises within an incarnation; a refusal ends it for good
-	To    uint64 // incarnation of the witness this claim is for
+	Seq   uint64 // a granted lease counts from this message's send time
+	ID    uint64 // increases within an incarnation; a refusal of an ID is final
+	To    uint64 // the witness incarnation that the claim is addressed to
 	Guest GuestID
 	Prior uint64
 	Epoch uint64 // Prior + 1
 	Force bool
 }
 
-// ClaimReply answers Claim.
+// ClaimReply answers a Claim.
 type ClaimReply struct {
 	From     NodeID
 	FromBoot uint64
-	Boot     uint64 // echo
-	Seq      uint64 // echo
-	ID       uint64 // echo
+	Boot     uint64 // copied from the Claim
+	Seq      uint64 // copied from the Claim
+	ID       uint64 // copied from the Claim
 	Guest    GuestID
-	Epoch    uint64 // echo
+	Epoch    uint64 // copied from the Claim
 	OK       bool
-	Record   Record // what the witness has durably
+	Record   Record // the witness's stored record
 	Verdict  Verdict
 	Reason   string
 }
 
-// Sender is the voter that made the message. The caller must have checked it
-// against the identity the connection proved.
+// Sender returns the voter that sent the message. The caller must have checked it against the
+// connection's authenticated identity.
 func (m Heartbeat) Sender() NodeID { return m.From }
 
-// Sender: see Heartbeat.Sender.
+// Sender implements Message. See Heartbeat.Sender.
 func (m Ack) Sender() NodeID { return m.From }
 
-// Sender: see Heartbeat.Sender.
+// Sender implements Message. See Heartbeat.Sender.
 func (m Ask) Sender() NodeID { return m.From }
 
-// Sender: see Heartbeat.Sender.
+// Sender implements Message. See Heartbeat.Sender.
 func (m AskReply) Sender() NodeID { return m.From }
 
-// Sender: see Heartbeat.Sender.
+// Sender implements Message. See Heartbeat.Sender.
 func (m Claim) Sender() NodeID { return m.From }
 
-// Sender: see Heartbeat.Sender.
+// Sender implements Message. See Heartbeat.Sender.
 func (m ClaimReply) Sender() NodeID { return m.From }

@@ -2,7 +2,7 @@ package ha
 
 import "testing"
 
-// TestModes plays stories of the third votes that need no third machine.
+// TestModes runs golden scenarios for the tiebreakers that need no third machine: fencing and bias.
 func TestModes(t *testing.T) {
 	for name, story := range map[string]struct {
 		mode Mode
@@ -15,7 +15,7 @@ func TestModes(t *testing.T) {
 			b.back(nodeA)
 			b.run(second)
 		}},
-		"fence-cable-cut": {ModeFence, func(b *bench) { // the owner goes first
+		"fence-cable-cut": {ModeFence, func(b *bench) { // the owner fences first
 			b.guest()
 			b.part(nodeA, nodeB)
 			b.run(second)
@@ -36,7 +36,7 @@ func TestModes(t *testing.T) {
 			b.device = func(NodeID) string { return "" }
 			b.run(10 * second)
 		}},
-		"fence-device-fails-owner-back": {ModeFence, func(b *bench) { // the alarm ends with its reason
+		"fence-device-fails-owner-back": {ModeFence, func(b *bench) { // the alarm clears when the peer returns
 			b.guest()
 			b.device = func(NodeID) string { return "the management board does not answer" }
 			b.part(nodeA, nodeB)
@@ -44,7 +44,7 @@ func TestModes(t *testing.T) {
 			b.join(nodeA, nodeB)
 			b.run(second)
 		}},
-		"fence-owner-back-alone": {ModeFence, func(b *bench) { // it cannot know whether B went on
+		"fence-owner-back-alone": {ModeFence, func(b *bench) { // A cannot know whether B took over
 			b.guest()
 			b.stop(nodeA)
 			b.stop(nodeB)
@@ -56,7 +56,7 @@ func TestModes(t *testing.T) {
 			b.back(nodeB)
 			b.run(second)
 		}},
-		"fence-outdated-owner-back-alone": {ModeFence, func(b *bench) { // B cannot have gone on
+		"fence-outdated-owner-back-alone": {ModeFence, func(b *bench) { // B cannot have taken over
 			b.guest()
 			b.feed(nodeA, ReplicaState{Guest: "web", Epoch: 1})
 			b.run(second)
@@ -96,7 +96,7 @@ func TestModes(t *testing.T) {
 			b.feed(nodeA, Promote{ID: 2, Guest: "web", ConfirmPeerOff: true})
 			b.run(second)
 			b.part(nodeA, nodeB)
-			b.back(nodeB) // it must not take over what it did not hear of
+			b.back(nodeB) // B must not take over before it has seen A
 			b.run(5 * second)
 			b.join(nodeA, nodeB)
 			b.run(second)

@@ -1,7 +1,7 @@
 package ha
 
-// mutant switches off single rules of the protocol. Tests set it to show that
-// the simulator finds what then goes wrong; production code never does.
+// mutant is a set of protocol rules to disable. Mutation tests set it to prove that the simulator
+// detects the resulting violations. Production code never sets it.
 type mutant uint64
 
 const (

@@ -16,26 +16,26 @@ import (
 	"vmctl/ha/sim"
 )
 
-// mutation is a protocol with a rule broken, and where to look for what goes
-// wrong then. The same schedules pass without it.
+// mutation describes a protocol with one rule broken, the schedules that expose it, and the
+// expected violation. The same schedules pass without the mutation.
 type mutation struct {
 	name    string
 	rule    ha.Mutant
-	node    ha.Mutant // on nodes only
-	witness ha.Mutant // on witnesses only
-	window  string    // a term that is left out
+	node    ha.Mutant // applied to nodes only
+	witness ha.Mutant // applied to witnesses only
+	window  string    // term to omit from the window
 	mode    ha.Mode
 	duels   bool
-	mix     []sim.Kind // nil: all
-	wrong   bool       // operators give a wrong word
-	lengths bool       // the lease's length is changed
+	mix     []sim.Kind // fault kinds; nil means all
+	wrong   bool       // operators falsely confirm that the peer is off
+	lengths bool       // the lease length changes during the run
 	want    string
-	seed    uint64 // of the first schedule that has shown it, tried first; 0: soon found anyhow
+	seed    uint64 // a seed known to expose it, tried first; 0 if any early seed does
 }
 
-// What a violation says.
+// Expected violation texts, with alternatives separated by "|".
 const (
-	twice  = "runs on|after epoch|was node-" // two executions, or one of a stale epoch
+	twice  = "runs on|after epoch|was node-" // two executions, or one at a stale epoch
 	lost   = "was acknowledged|was outdated|void checkpoint"
 	stuck  = "after healing"
 	untrue = "but stored|comes after an action"
@@ -81,11 +81,11 @@ var mutations = []mutation{
 
 var onlyMutant = flag.String("ha.mutant", "", "hunt only mutants whose name holds this")
 
-// mostSchedules is how many a mutant may live.
+// maxSchedules is the number of schedules within which a mutant must be caught.
 const mostSchedules = 4000
 
-// TestMutants breaks one rule at a time and demands that the simulator notices.
-// A simulator that cannot fail proves nothing.
+// TestMutants breaks one protocol rule at a time and requires the simulator to detect it. A
+// simulator that cannot fail proves nothing.
 func TestMutants(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(1600))
 	begin := time.Now()
@@ -113,8 +113,8 @@ func TestMutants(t *testing.T) {
 	t.Logf("mutants caught %d/%d in %v", caught, len(mutations), time.Since(begin).Round(time.Millisecond))
 }
 
-// hunt plays schedules until the mutant is caught, and says by which: the one that
-// has caught it before, or if the rules have changed since the first that does.
+// detect runs schedules until one exposes the mutant, and returns a description of that schedule.
+// It tries the known seed first, then every seed from 1 in case the rules have changed.
 func (m *mutation) hunt(t *testing.T) string {
 	for n := range uint64(mostSchedules + 1) {
 		seed := n

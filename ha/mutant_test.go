@@ -4,7 +4,7 @@ import (
 	"vmctl/ha/sim"
 )
 
-// Faults among which some mutants show soon.
+// Fault mixes that expose certain mutants quickly.
 var (
 	late    = []sim.Kind{sim.LaggyLink, sim.CopyLink, sim.NoisyLink, sim.CutOneWay, sim.CutLink, sim.CrashAgent}
 	removal = []sim.Kind{sim.Replace, sim.CutLink, sim.CutOneWay, sim.Isolate, sim.CrashAgent, sim.PowerOff}

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// promote is an operator's order. With a witness in reach the witness still
-// decides about leases; without one, the operator's word is all there is.
+// promote handles an operator's Promote request. A reachable witness still checks for valid leases.
+// Without one, safety rests on the operator's confirmation alone.
 func (c *Core) promote(e Promote) {
 	g := c.find(e.Guest)
 	refuse := func(code Code, format string, args ...any) {
@@ -43,7 +43,7 @@ func (c *Core) promote(e Promote) {
 	}
 }
 
-// seize takes the guest on the operator's word alone.
+// forcePromote takes the guest over on the operator's confirmation alone.
 func (c *Core) seize(g *guest, e Promote) {
 	former := g.rec.Owner
 	heard := age(c.now, c.contact(former).at)
@@ -63,8 +63,8 @@ func (c *Core) seize(g *guest, e Promote) {
 	c.reply(e.ID, OK, fmt.Sprintf("promoted at epoch %d; what %s wrote after it was last heard, %s ago, is missing here", g.rec.Epoch, former, heard))
 }
 
-// unbind lets this node's own guest run on although nobody acknowledges its
-// lease, on the operator's word that the peer is off.
+// forceUnleased lets a guest that this node owns continue although no voter renews its lease, on
+// the operator's confirmation that the peer is off.
 func (c *Core) unbind(g *guest, e Promote) {
 	g.hold.sure = true
 	if g.rec.Bound == FenceVote {
@@ -96,17 +96,17 @@ func (c *Core) own(e Own) {
 		Guest: e.Record.Guest, Epoch: max(1, e.Record.Epoch), Rev: 1, Owner: c.self, Standby: c.peer(),
 		Run: e.Record.Run, Level: level, Outdated: true, Lease: c.cluster.Lease,
 	}
-	g.rec.Arbiter = c.wants(g) // it never ran without a lease, so no arming
+	g.rec.Arbiter = c.wants(g) // the guest never ran without a lease, so no arming is needed
 	g.rec.Bound = g.rec.Arbiter
 	g.hold.since = c.now
-	if g.rec.Epoch == 1 { // nobody else knows of it
+	if g.rec.Epoch == 1 { // no other voter knows the guest yet
 		g.hold.sure, g.hold.offRev = true, g.rec.Rev
 	}
 	c.urgent = true
 	c.reply(e.ID, OK, "")
 }
 
-// mine finds a guest this node owns, or answers the request.
+// ownedGuest returns a guest that this node owns. Otherwise it refuses the request and returns nil.
 func (c *Core) mine(id uint64, guest GuestID) *guest {
 	g := c.find(guest)
 	switch {
@@ -148,7 +148,8 @@ func (c *Core) setLevel(e SetLevel) {
 	c.reply(e.ID, OK, "")
 }
 
-// forget leaves a tombstone; bury removes it when every voter has it.
+// removeGuest turns the record into a tombstone, which purgeTombstones deletes once every voter has
+// stored it.
 func (c *Core) forget(e Forget) {
 	g := c.mine(e.ID, e.Guest)
 	if g == nil {
@@ -173,8 +174,8 @@ func (c *Core) bury() {
 		peer := c.peer() == "" || h.peerRev == r.Rev
 		if c.mutant.has(mutantBuryEarly) || peer && (witness == "" || (h.from == witness && h.witnessRev == r.Rev)) {
 			c.clearAlarms(r.Guest)
-			// What the peer said before it knew of the removal may still be on its
-			// way, and would bring the guest back as one of the peer's.
+			// Heartbeats that the peer sent before it knew of the removal may still be in flight.
+			// Reject them, or they would bring the guest back as the peer's.
 			c.fresh(c.peer(), h.goneBoot, h.goneBeat)
 			c.remove(r.Guest)
 		}

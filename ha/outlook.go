@@ -1,25 +1,26 @@
 package ha
 
-// Fate is what becomes of a guest when a voter is lost.
+// Outcome is what happens to a guest when a voter is lost.
 type Fate string
 
-// Values of Fate.
+// Values of Outcome.
 const (
 	GoesOn    Fate = "goes-on"
-	Halts     Fate = "halts" // its lease ends
+	Halts     Fate = "halts" // the guest's lease expires
 	IsTaken   Fate = "taken-over"
 	StaysDown Fate = "stays-down"
 )
 
-// Outlook is that of one guest.
+// Prediction is the expected outcome for one guest, with the reason.
 type Outlook struct {
 	Guest  GuestID
 	Fate   Fate
 	Reason string
 }
 
-// Without says what this node would decide if its peer, or else the witness, fell silent at this
-// moment: for the guests that are to run here, and in the first case for the peer's. It changes nothing.
+// PredictLoss returns what this node would decide if the peer (or the witness, if peer is false)
+// became unreachable now. It covers the guests that should run on this node and, if the peer is
+// lost, the peer's guests. It does not modify c.
 func Without(c *Core, peer bool) (list []Outlook) {
 	c = c.Clone()
 	for i := range c.guests {

@@ -2,9 +2,9 @@ package ha
 
 import "fmt"
 
-// This file holds every way a guest changes its owner, seen from one node.
+// This file holds the transitions by which a node gains or loses ownership of a guest.
 
-// compare acts on guests that a heartbeat moved or removed.
+// applyHeartbeatChanges reacts to guests whose owner a heartbeat changed, or that it removed.
 func (c *Core) compare() {
 	for i := range c.guests {
 		g := &c.guests[i]
@@ -26,7 +26,7 @@ func (c *Core) compare() {
 	}
 }
 
-// yielded is the end of an ownership: somebody else holds a higher epoch.
+// yieldOwnership gives up a guest because another node owns a higher epoch.
 func (c *Core) yielded(g *guest) {
 	g.hold, g.cand = holding{since: c.now}, candidacy{}
 	c.do(Yield{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Owner: g.rec.Owner})
@@ -35,7 +35,7 @@ func (c *Core) yielded(g *guest) {
 	})
 }
 
-// learn takes over what another voter knows durably, if it is of a higher epoch.
+// learnRecord adopts another voter's stored record if its epoch is higher.
 func (c *Core) learn(r Record) {
 	g := c.find(r.Guest)
 	if g == nil || r.Gone || r.Epoch < g.rec.Epoch || (r.Epoch == g.rec.Epoch && !c.mutant.has(mutantLearnSameEpoch)) {
@@ -55,9 +55,10 @@ func (c *Core) learn(r Record) {
 	g.cand = g.cand.ended()
 }
 
-// inherit is how a node learns from others that it owns a guest: the answer to
-// its claim was lost, or a handover came by way of the witness. Leases that it
-// acknowledged to the former owner may be alive, unless it had promised.
+// inheritOwnership handles learning from another voter that this node owns a guest. That happens
+// when the answer to a claim was lost, or when news of a switchover arrives through the witness.
+// Unless this node had promised the epoch, leases that it granted to the former owner may still be
+// valid, and it waits for them to expire.
 func (c *Core) inherit(g *guest, r Record) {
 	quiet := g.granted + c.windowOf(&g.rec)
 	if g.rec.Promised == r.Epoch || c.mutant.has(mutantNoQuiet) {
@@ -76,7 +77,7 @@ func (c *Core) inherit(g *guest, r Record) {
 	}
 }
 
-// become makes this node the owner at an epoch.
+// becomeOwner makes this node the guest's owner at the given epoch.
 func (c *Core) become(g *guest, epoch uint64, arbiter NodeID) {
 	r := &g.rec
 	r.Epoch, r.Rev = epoch, 1
@@ -88,16 +89,16 @@ func (c *Core) become(g *guest, epoch uint64, arbiter NodeID) {
 	c.urgent = true
 }
 
-// gift is a handover by the owner itself, which has stopped the guest: there is
-// no lease to wait for.
+// acceptSwitchover handles a switchover announced by the former owner itself. That node has stopped
+// the guest, so there is no lease to wait for.
 func (c *Core) gift(from NodeID, r Record) {
 	g := c.find(r.Guest)
 	if g == nil || r.Owner != c.self {
 		return
 	}
 	if g.rec.Owner == c.self && g.rec.Standby == from && g.rec.Epoch == r.Epoch && g.hold.quiet > c.now {
-		// The witness was faster to tell of it. That the guest is stopped there is only
-		// known from the former owner.
+		// The witness reported the switchover first, but only the former owner can confirm that the
+		// guest is stopped there. End the wait now.
 		g.hold.quiet, g.hold.sure = 0, true
 		c.urgent = true
 		c.explain(g, TookOver, func() string { return fmt.Sprintf("%s says that it has handed it over at epoch %d", from, r.Epoch) })
@@ -107,7 +108,7 @@ func (c *Core) gift(from NodeID, r Record) {
 		return
 	}
 	run, level, arbiter := r.Run, r.Level, r.Arbiter
-	if arbiter == c.self { // the former owner lived on this node's leases
+	if arbiter == c.self { // the former owner ran on this node's leases
 		arbiter = ""
 	}
 	c.become(g, r.Epoch, arbiter)
@@ -116,7 +117,7 @@ func (c *Core) gift(from NodeID, r Record) {
 	c.explain(g, TookOver, func() string { return fmt.Sprintf("%s handed it over at epoch %d", from, r.Epoch) })
 }
 
-// handover gives a guest to the peer.
+// switchOver transfers ownership of a guest to the peer.
 func (c *Core) handover(e Handover) {
 	g := c.find(e.Guest)
 	switch {

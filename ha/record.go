@@ -2,14 +2,14 @@ package ha
 
 import "time"
 
-// NodeID names a voter: a node or the witness. A witness that lost its state
-// must come back under a new id, never under the old one.
+// NodeID identifies a voter: a node or the witness. A witness that has lost its state must return
+// under a new ID, never the old one.
 type NodeID string
 
-// GuestID names a guest for good (its UUID): never reused for another guest.
+// GuestID is a guest's UUID. It is never reused for another guest.
 type GuestID string
 
-// Level is the protection the user asked for.
+// Level is the protection level that the user requested.
 type Level string
 
 // Protection levels.
@@ -20,52 +20,54 @@ const (
 	LevelFT      Level = "ft"
 )
 
-// Record is what a voter knows durably about a guest. The owner writes it and
-// counts its changes in Rev; the other voters copy it. (Epoch, Rev) orders all
-// versions of a record, so a delayed message can never turn a flag back.
+// Record is a voter's durable state for one guest. Only the owner changes it, numbering each change
+// in Rev, and the other voters copy it. (Epoch, Rev) orders all versions of a record, so a delayed
+// message can never revert a flag.
 type Record struct {
 	Guest GuestID
-	Epoch uint64 // rises by one at every change of owner
-	Rev   uint64 // rises at every change the owner makes within an epoch
+	Epoch uint64 // increases by one with every change of owner
+	Rev   uint64 // increases with every change by the owner within an epoch
 	Owner NodeID // the only node that may run the guest
 	// Standby holds the replica and is the only node that may claim the guest.
 	Standby NodeID
-	// Arbiter is whose vote, together with the standby's, moves the guest: a
-	// witness, the standby itself (ModeBias) or FenceVote. Empty: the owner runs
-	// without a lease, and nobody may claim.
+	// Arbiter is the tiebreaker whose vote the standby needs for a failover: a witness, the standby
+	// itself (ModeBias) or FenceVote. If it is empty, the owner runs without a lease and the guest
+	// cannot be claimed.
 	Arbiter  NodeID
-	Run      bool // the user wants it running
+	Run      bool // the user wants the guest running
 	Level    Level
-	Outdated bool // the standby's replica lacks writes; true until the owner clears it
-	Gone     bool // removed: a tombstone until every voter knows
-	// Lease is how long an acknowledgement of this record lets the owner run the
-	// guest at most; 0: as long as Timing says. See lease.go.
+	Outdated bool // the standby's replica lacks writes; set until the owner clears it
+	Gone     bool // the guest was removed; a tombstone until every voter knows
+	// Lease is the longest time for which an acknowledgement of this record lets the owner run the
+	// guest. Zero means Timing.Lease. See lease.go.
 	Lease time.Duration `msgpack:",omitempty"`
 
-	// The rest is local to the voter that stores the record, never sent.
+	// The remaining fields are local to the voter that stores the record, and are never sent.
 
-	// Promised is the epoch this standby claims; until the claim is answered it
-	// acknowledges no lease of a lower one. 0: none.
+	// Promised is the epoch that this standby is claiming, or 0. Until the claim is answered, the
+	// standby acknowledges no lease for a lower epoch.
 	Promised uint64
-	// Bound is the arbiter under which this owner still lives. It leaves
-	// Arbiter's value only after another voter has stored the new Arbiter.
+	// Bound is the arbiter that this owner still obeys. After Arbiter changes, Bound retains the
+	// old value until another voter has stored the change.
 	Bound NodeID
-	// Taking: this owner has not yet finished resuming the guest from its replica.
+	// Taking is set until this owner has finished resuming the guest from its replica.
 	Taking bool
-	// Handed: this former owner gave the guest away and repeats so until the new owner
-	// has acknowledged that. To hear of the new owner is not enough: it may know from the
-	// witness, and wait for leases that are no more.
+	// Handed is set on the former owner after a switchover. The former owner keeps announcing the
+	// switchover until the new owner acknowledges it. Seeing the new owner's heartbeats is not
+	// enough: the new owner may have learned from the witness, and be waiting for leases that no
+	// longer exist.
 	Handed bool
-	// Alone: with FenceVote, no standby can claim the guest any more: it stored
-	// that its replica is outdated, or was switched off since. A started owner
-	// may then run the guest without having heard the peer.
+	// Alone is set in ModeFence when the standby can no longer claim the guest, because it has
+	// stored that its replica is outdated or has been powered off since. After a restart, the owner
+	// may then run the guest without contact with the peer.
 	Alone bool
 }
 
-// FenceVote stands in Arbiter for a confirmed switching-off of the owner.
+// FenceVote is the value of Record.Arbiter in ModeFence, where the deciding vote is a device's
+// confirmation that the owner is powered off.
 const FenceVote NodeID = "!fence"
 
-// shared is the part of a record that travels.
+// shared returns the record without its local fields, as it is sent to other voters.
 func (r Record) shared() Record {
 	r.Promised, r.Bound, r.Taking, r.Handed, r.Alone = 0, "", false, false, false
 	return r
@@ -75,36 +77,36 @@ func (r Record) newerThan(o Record) bool {
 	return r.Epoch > o.Epoch || (r.Epoch == o.Epoch && r.Rev > o.Rev)
 }
 
-// Mode says who is the third vote.
+// Mode selects the cluster's tiebreaker.
 type Mode string
 
-// Modes of a cluster.
+// Cluster modes.
 const (
-	ModeNone    Mode = "none"    // nobody: detect, alert, never promote alone
-	ModeWitness Mode = "witness" // the witness
+	ModeNone    Mode = "none"    // no tiebreaker: detect and alert, but never fail over
+	ModeWitness Mode = "witness" // a witness on a third machine
 	ModeFence   Mode = "fence"   // a fencing device that confirms that the owner is off
-	ModeBias    Mode = "bias"    // one of the two nodes, chosen beforehand
+	ModeBias    Mode = "bias"    // one of the two nodes, chosen in advance
 )
 
-// Cluster is the configuration both nodes share. It travels in heartbeats; the
-// newer one, by (Gen, By), wins.
+// Cluster is the configuration that both nodes share. Heartbeats carry it, and the newer version,
+// ordered by (Gen, By), wins.
 type Cluster struct {
-	Gen     uint64 // rises at every change
-	By      NodeID // who made the change
+	Gen     uint64 // increases with every change
+	By      NodeID // the node that made the change
 	Nodes   [2]NodeID
 	Mode    Mode
-	Witness NodeID // with ModeWitness
-	Bias    NodeID // with ModeBias: the only node that takes guests over
-	// FenceDelay, with ModeFence, is how much longer than the other one of the
-	// nodes waits before it shoots, so that a cut cable does not end with both
-	// off. It should be longer than a shot takes.
+	Witness NodeID // for ModeWitness
+	Bias    NodeID // for ModeBias: the only node that takes guests over
+	// FenceDelay is how much longer one node waits than the other before fencing in ModeFence, so
+	// that a network partition does not end with both nodes powered off. It should be longer than a
+	// fence operation takes.
 	FenceDelay time.Duration
-	// Lease is how long a lease shall last, 0: as Timing says.
+	// Lease is the lease length. Zero means Timing.Lease.
 	Lease time.Duration `msgpack:",omitempty"`
 }
 
-// newerThan orders configurations. One that went by way of a node that does not know
-// leases of other lengths lacks only that.
+// newerThan reports whether c supersedes o. The lease length breaks ties, because a configuration
+// relayed by an older release differs only in lacking that field.
 func (c Cluster) newerThan(o Cluster) bool {
 	if c.Gen != o.Gen {
 		return c.Gen > o.Gen
@@ -124,7 +126,7 @@ func (c Cluster) peerOf(self NodeID) NodeID {
 	return ""
 }
 
-// witness is the third voter, or none.
+// witness returns the witness in use, or "" if there is none.
 func (c Cluster) witness() NodeID {
 	if c.Mode != ModeWitness || c.Nodes[0] == "" || c.Nodes[1] == "" {
 		return ""
@@ -132,7 +134,7 @@ func (c Cluster) witness() NodeID {
 	return c.Witness
 }
 
-// arbiter is what belongs into Record.Arbiter of an owner's guests.
+// arbiter returns the value of Record.Arbiter for the guests of the given owner.
 func (c Cluster) arbiter(owner NodeID) NodeID {
 	switch {
 	case c.Nodes[0] == "" || c.Nodes[1] == "":

@@ -1,40 +1,40 @@
 package ha
 
-// Status is a snapshot for people. All times are local CLOCK_BOOTTIME.
+// Status is a snapshot of a core's state, for display. All instants are local CLOCK_BOOTTIME.
 type Status struct {
 	Self         NodeID
 	Boot         uint64
 	Now          Time
 	Cluster      Cluster
-	PeerHeard    Time // 0: not in this incarnation
-	WitnessHeard Time // 0: not in this incarnation
-	Storage      bool // records can be stored
-	Lease        Time // how long one shall last
-	Patience     Time // whoever is silent for longer runs nothing under a lease
+	PeerHeard    Time // 0 if not seen in this incarnation
+	WitnessHeard Time // 0 if not seen in this incarnation
+	Storage      bool // the record store works
+	Lease        Time // configured lease length
+	Patience     Time // a node unreachable for longer holds no valid lease
 	Guests       []GuestStatus
 	Alarms       []AlarmStatus
 }
 
-// GuestStatus is one guest as this node sees it.
+// GuestStatus is this node's view of one guest.
 type GuestStatus struct {
 	Record
-	Deadline    Time // owner: until when it may execute; 0 none
-	LastGranted Time // standby: when this node last acknowledged the owner's lease; 0 never
-	Ready       bool // standby: the replica could be resumed
+	Deadline    Time // on the owner: until when the guest may run, or 0
+	LastGranted Time // on the standby: when it last acknowledged a lease, or 0
+	Ready       bool // on the standby: the replica could be resumed
 	Sequence    uint64
-	Verdict     Verdict // see Note
+	Verdict     Verdict // the verdict of the latest Note
 }
 
-// AlarmStatus is a raised alarm.
+// AlarmStatus identifies a raised alarm.
 type AlarmStatus struct {
 	Kind  AlarmKind
 	Guest GuestID
 }
 
-// Status returns what the core knows, guests sorted by id.
+// Status returns the core's state, with the guests sorted by ID.
 func (c *Core) Status() Status { return c.status(c.guests) }
 
-// StatusOf is Status with one guest, or with none if the core does not know id.
+// StatusOf is like Status but includes only the guest id, if the core knows it.
 func (c *Core) StatusOf(id GuestID) Status {
 	if i, ok := c.index(id); ok {
 		return c.status(c.guests[i : i+1])
@@ -71,8 +71,8 @@ func (c *Core) heardAt(id NodeID) Time {
 	return 0
 }
 
-// Guests says how many guests the witness knows.
+// GuestCount returns the number of guests that the witness has records for.
 func (w *Witness) Guests() int { return len(w.guests) }
 
-// Knows says whether the witness has a record of the guest.
+// HasGuest reports whether the witness has a record for the guest.
 func (w *Witness) Knows(id GuestID) bool { return w.find(id) != nil }

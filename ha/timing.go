@@ -6,26 +6,25 @@ import (
 	"time"
 )
 
-// Time is a reading of the local CLOCK_BOOTTIME in nanoseconds. Readings of
-// two hosts are never compared.
+// Time is a reading of the local CLOCK_BOOTTIME in nanoseconds. Readings from different hosts are
+// never compared.
 type Time int64
 
 // Forever is the deadline of a guest that needs no lease.
 const Forever Time = math.MaxInt64
 
-// Timing holds the protocol's durations. Every voter of a cluster must use the
-// same values: the safety argument relates the lease of one to the window of
-// another.
+// Timing holds the protocol's durations. All voters of a cluster must use the same values, because
+// the safety argument relates one voter's lease to another's window.
 type Timing struct {
-	Lease     time.Duration // L: a renewal permits running until its send time + L
+	Lease     time.Duration // L: a renewal is valid until its send time + L
 	Stop      time.Duration // D: the guard stops a guest within D of its deadline
-	Tick      time.Duration // q: the longest regular distance between two Tick events
-	Heartbeat time.Duration // distance between two heartbeats
-	Grace     time.Duration // without a witness: how long a started node waits for its peer's word
+	Tick      time.Duration // q: the longest regular interval between Tick events
+	Heartbeat time.Duration // interval between heartbeats
+	Grace     time.Duration // without a witness: how long a starting node waits for its peer
 	DriftPPM  int64         // r: each clock's rate is within 1 ± r, in parts per million
 }
 
-// DefaultTiming is what production uses.
+// DefaultTiming returns the timing used in production.
 func DefaultTiming() Timing {
 	return Timing{
 		Lease:     2 * time.Second,
@@ -37,9 +36,8 @@ func DefaultTiming() Timing {
 	}
 }
 
-// Window is how long after its last acknowledgement a voter must wait before
-// it may help another node to take the guest over: (L+D)(1+r)/(1-r)+q, rounded
-// up to a millisecond.
+// Window returns how long a voter must wait after its last acknowledgement before it may vote for a
+// failover: (L+D)(1+r)/(1-r)+q, rounded up to a millisecond.
 func (t Timing) Window() time.Duration {
 	busy := int64(t.Lease + t.Stop)
 	up, down := 1_000_000+t.DriftPPM, 1_000_000-t.DriftPPM
@@ -48,7 +46,7 @@ func (t Timing) Window() time.Duration {
 	return (w + time.Millisecond - 1).Truncate(time.Millisecond)
 }
 
-// validate says whether the values can carry the protocol.
+// validate fails if the protocol cannot work with these values.
 func (t Timing) validate() error {
 	switch {
 	case t.Lease <= 0 || t.Stop <= 0 || t.Tick <= 0 || t.Heartbeat <= 0 || t.Grace < 0:

@@ -2,8 +2,7 @@ package ha
 
 import "fmt"
 
-// save keeps the state before a step, for the case that its result cannot be
-// stored.
+// saveUndo copies the state before a step, in case the step's result cannot be persisted.
 func (c *Core) save() {
 	if c.undo == nil {
 		c.undo = &Core{}
@@ -11,9 +10,8 @@ func (c *Core) save() {
 	c.copyTo(c.undo)
 }
 
-// recover goes back to the state before the step whose result could not be
-// stored. Nothing of that step has been said to anyone, because the durable
-// actions come first in a list.
+// rollBack restores the state from before the step whose result could not be persisted. No message
+// from that step has been sent, because the durable actions come first in a list.
 func (c *Core) recover(failed PersistFailed) []Action {
 	if c.undo == nil {
 		return nil
@@ -41,7 +39,7 @@ func (c *Core) recover(failed PersistFailed) []Action {
 	return list
 }
 
-// copyTo makes dst an independent copy, reusing its memory. dst gets no undo.
+// copyTo makes dst a deep copy of c without the undo state, reusing dst's memory.
 func (c *Core) copyTo(dst *Core) {
 	old := *dst
 	*dst = *c
@@ -54,7 +52,7 @@ func (c *Core) copyTo(dst *Core) {
 	dst.undo, dst.step = nil, nil
 }
 
-// Clone returns an independent copy, for exploring what may happen next.
+// Clone returns a deep copy, for exploring possible futures.
 func (c *Core) Clone() *Core {
 	n := &Core{}
 	c.copyTo(n)
@@ -66,5 +64,5 @@ func (c *Core) Clone() *Core {
 	return n
 }
 
-// String names the node and its incarnation.
+// String returns the node's name and incarnation.
 func (c *Core) String() string { return fmt.Sprintf("%s#%d", c.self, c.boot) }

@@ -1,42 +1,42 @@
 package ha
 
-// Verdict is the machine word of a decision or non-decision.
+// Verdict is the machine-readable name of a decision, or of the reason why none was taken.
 type Verdict string
 
-// Verdicts of a standby about a guest of its peer, of an owner about its own,
-// and of a granter about a renewal or claim.
+// Verdicts of a standby about its peer's guest, of an owner about its own guest, and of a granter
+// about a renewal or claim.
 const (
-	// standby
-	NoThirdVote     Verdict = "no-third-vote"     // mode none
-	Stopped         Verdict = "stopped"           // the user wants it stopped
-	Unprotected     Verdict = "unprotected"       // protection level none
-	OwnerUnleased   Verdict = "owner-unleased"    // the owner is not (yet) on leases of our witness
-	ReplicaOutdated Verdict = "replica-outdated"  // it lacks acknowledged writes
-	ReplicaNotReady Verdict = "replica-not-ready" // incomplete, or of another epoch
+	// Verdicts of a standby.
+	NoThirdVote     Verdict = "no-third-vote"     // the cluster is in ModeNone
+	Stopped         Verdict = "stopped"           // the user wants the guest stopped
+	Unprotected     Verdict = "unprotected"       // the protection level is none
+	OwnerUnleased   Verdict = "owner-unleased"    // the owner is not (yet) bound to the arbiter
+	ReplicaOutdated Verdict = "replica-outdated"  // the replica lacks acknowledged writes
+	ReplicaNotReady Verdict = "replica-not-ready" // incomplete, or from another epoch
 	NotStandby      Verdict = "not-standby"
-	JustStarted     Verdict = "just-started" // restart wait
-	LeaseAlive      Verdict = "lease-alive"  // the owner's lease may still be alive
-	NoWitness       Verdict = "no-witness"   // the witness is not heard
+	JustStarted     Verdict = "just-started" // leases granted before the restart may be valid
+	LeaseAlive      Verdict = "lease-alive"  // the owner's lease may still be valid
+	NoWitness       Verdict = "no-witness"   // the witness is unreachable
 	Asking          Verdict = "asking"
-	OwnerUnheard    Verdict = "owner-unheard" // not since this node started
-	FenceDelayed    Verdict = "fence-delayed" // the owner may shoot first
+	OwnerUnheard    Verdict = "owner-unheard" // not seen since this node started
+	FenceDelayed    Verdict = "fence-delayed" // the owner gets to fence first
 	Fencing         Verdict = "fencing"
 	FenceFailed     Verdict = "fence-failed"
 	WitnessRefuses  Verdict = "witness-refuses"
 	Claiming        Verdict = "claiming"
 	Withdrawn       Verdict = "withdrawn"
 
-	// owner
+	// Verdicts of an owner.
 	TookOver  Verdict = "took-over"
 	Promoted  Verdict = "promoted" // by an operator
 	HandedOut Verdict = "handed-over"
 	Yielded   Verdict = "yielded"
 	Leased    Verdict = "leased"
-	NoLeased  Verdict = "unleased" // runs without a lease: there is no third vote
+	NoLeased  Verdict = "unleased" // the guest runs without a lease
 	Waiting   Verdict = "waiting-for-lease"
 	Quiet     Verdict = "waiting-for-old-leases"
 
-	// granter
+	// Verdicts of a granter.
 	Granted       Verdict = "granted"
 	Unknown       Verdict = "unknown-guest"
 	Removed       Verdict = "removed"

@@ -5,9 +5,8 @@ import (
 	"sort"
 )
 
-// voter is what a node and the witness have in common: the durable table of
-// guests, the order of each sender's messages, and the list of actions of the
-// step under way.
+// voter is the state that Core and Witness have in common: the durable table of guests, each
+// sender's latest message number, and the actions of the current step.
 type voter struct {
 	self   NodeID
 	boot   uint64
@@ -16,26 +15,26 @@ type voter struct {
 	start  Time
 	now    Time
 
-	guests  []guest   // sorted by id
-	node    bool      // guests have parts
-	scrub   []GuestID // may be in the store and should not be
-	senders []sender  // sorted by id
+	guests  []guest   // sorted by ID
+	node    bool      // false on a witness, whose guests have no nodeRoles
+	scrub   []GuestID // removed guests that may still be in the store
+	senders []sender  // sorted by ID
 	broken  bool      // the last durable action failed
-	stored  bool      // the step before had durable actions
+	stored  bool      // the previous step had durable actions
 
 	out []Action
 
 	mutant mutant
 }
 
-// sender remembers the newest message of a voter, so that older ones that
-// arrive late are dropped.
+// sender records a voter's newest message, so that older messages that arrive late are dropped.
 type sender struct {
 	id        NodeID
 	boot, seq uint64
 }
 
-// fewGuests is up to how many a voter's table has no room to spare.
+// maxExactCapacity is the size up to which the guest table grows one entry at a time, to save
+// memory on a witness with many small clusters.
 const fewGuests = 16
 
 func newVoter(self NodeID, boot uint64, t Timing, start Time, records []Record) voter {
@@ -52,8 +51,7 @@ func (v *voter) index(id GuestID) (int, bool) {
 	return i, i < len(v.guests) && v.guests[i].rec.Guest == id
 }
 
-// find returns the guest or nil. The pointer is valid until the next add or
-// remove.
+// find returns the guest, or nil. The pointer is valid until the next add or remove.
 func (v *voter) find(id GuestID) *guest {
 	if i, ok := v.index(id); ok {
 		return &v.guests[i]
@@ -61,7 +59,7 @@ func (v *voter) find(id GuestID) *guest {
 	return nil
 }
 
-// findAt is find for a guest that is probably at index i.
+// findAt is like find, but tries index i first.
 func (v *voter) findAt(i int, id GuestID) *guest {
 	if i < len(v.guests) && v.guests[i].rec.Guest == id {
 		return &v.guests[i]
@@ -72,7 +70,7 @@ func (v *voter) findAt(i int, id GuestID) *guest {
 func (v *voter) add(id GuestID) *guest {
 	i, ok := v.index(id)
 	if !ok {
-		if n := len(v.guests); n == cap(v.guests) && n < fewGuests { // room for no more than there are
+		if n := len(v.guests); n == cap(v.guests) && n < fewGuests { // grow by exactly one
 			v.guests = append(make([]guest, 0, n+1), v.guests...)
 		}
 		v.guests = slices.Insert(v.guests, i, guest{rec: Record{Guest: id}, granted: v.start})
@@ -85,15 +83,15 @@ func (v *voter) add(id GuestID) *guest {
 
 func (v *voter) remove(id GuestID) {
 	if i, ok := v.index(id); ok {
-		v.guests = slices.Delete(v.guests, i, i+1) // leaves no part behind, see copyGuests
+		v.guests = slices.Delete(v.guests, i, i+1) // clears the vacated slot, as copyGuests requires
 		v.scrub = append(v.scrub, id)
 	}
 }
 
 func (v *voter) do(a Action) { v.out = append(v.out, a) }
 
-// fresh says whether a message is newer than everything handled from its
-// sender, and remembers it.
+// acceptSeq reports whether a message is newer than all earlier ones from its sender, and records
+// it if so.
 func (v *voter) fresh(from NodeID, boot, seq uint64) bool {
 	i := sort.Search(len(v.senders), func(i int) bool { return v.senders[i].id >= from })
 	if i == len(v.senders) || v.senders[i].id != from {
@@ -109,10 +107,9 @@ func (v *voter) fresh(from NodeID, boot, seq uint64) bool {
 	return true
 }
 
-// flush ends a step: whatever differs from the store, which has what was before
-// the step, is persisted before anything else happens. That is the only place
-// where Persist comes from, so no message can leave ahead of the state it speaks
-// of.
+// flush ends a step and returns its actions. Every record that differs from its state before the
+// step is persisted ahead of all other actions. Only flush emits Persist, so no message can be sent
+// before the state that it reports is durable.
 func (v *voter) flush(before *voter, durable []Action) []Action {
 	for _, id := range v.scrub {
 		durable = append(durable, Erase{Guest: id})
@@ -134,9 +131,8 @@ func (v *voter) flush(before *voter, durable []Action) []Action {
 	return list
 }
 
-// distrust marks everything the failed step tried to store as unknown: the
-// store may hold the old or the new version. The next list begins by storing
-// the present one again.
+// markUnpersisted marks every record that the failed step tried to store as unknown, since the
+// store may hold either version. The next action list begins by storing the current version again.
 func (v *voter) distrust(failed *voter) {
 	for i := range v.guests {
 		g := &v.guests[i]
@@ -153,7 +149,7 @@ func (v *voter) distrust(failed *voter) {
 	v.broken = true
 }
 
-// copyTo makes dst an independent copy, reusing its memory.
+// copyTo makes dst a deep copy of v, reusing dst's memory.
 func (v *voter) copyTo(dst *voter) {
 	guests, senders, scrub := dst.guests, dst.senders, dst.scrub
 	*dst = *v
@@ -163,7 +159,7 @@ func (v *voter) copyTo(dst *voter) {
 	dst.out = nil
 }
 
-// explain emits a note when the verdict about a guest changed.
+// explain emits a Note if the verdict about a guest has changed.
 func (v *voter) explain(g *guest, verdict Verdict, reason func() string) {
 	if g.note != verdict {
 		g.note = verdict

@@ -6,9 +6,9 @@ import (
 	"sync"
 )
 
-// WitnessSetup is what a witness starts from. Boot must be higher than in every
-// earlier incarnation, and stored before it is used. Start is the local time of
-// the start; Records are what was persisted.
+// WitnessSetup is the initial state of a Witness. Boot is the incarnation number: it must be higher
+// than in every earlier incarnation, and stored before it is used. Start is the local time at
+// startup. Records are the persisted records.
 type WitnessSetup struct {
 	Self    NodeID
 	Boot    uint64
@@ -17,15 +17,16 @@ type WitnessSetup struct {
 	Records []Record
 }
 
-// Witness is the third vote: a granter without guests.
+// Witness is the state machine of the cluster's tiebreaker. It grants leases and decides claims,
+// but runs no guests.
 type Witness struct {
 	voter
 	claims []claimMark // sorted by (from, guest)
 	undo   *Witness
 }
 
-// claimMark remembers a sender's newest claim of a guest, so that a refusal is
-// final and a delayed copy of an older claim is dropped.
+// lastClaim records a sender's newest claim for a guest, so that a refusal is final and a delayed
+// copy of an older claim is dropped.
 type claimMark struct {
 	from     NodeID
 	guest    GuestID
@@ -33,8 +34,7 @@ type claimMark struct {
 	refused  bool
 }
 
-// NewWitness returns a witness that waits Window before its first grant of a
-// claim.
+// NewWitness returns a Witness. It grants no claim until one window after its start.
 func NewWitness(s WitnessSetup) (*Witness, error) {
 	if s.Self == "" || s.Boot == 0 {
 		return nil, fmt.Errorf("ha witness: it needs a name and an incarnation number")
@@ -45,8 +45,8 @@ func NewWitness(s WitnessSetup) (*Witness, error) {
 	return &Witness{voter: newVoter(s.Self, s.Boot, s.Timing, s.Start, s.Records)}, nil
 }
 
-// Step handles one event: Tick, Received (Heartbeat, Ask, Claim) or
-// PersistFailed; others are ignored.
+// Step handles one event and returns the actions to execute. It ignores all events except Tick,
+// PersistFailed and Received with a Heartbeat, Ask or Claim.
 func (w *Witness) Step(now Time, ev Event) []Action {
 	if failed, ok := ev.(PersistFailed); ok {
 		return w.recover(failed)
@@ -71,15 +71,15 @@ func (w *Witness) Step(now Time, ev Event) []Action {
 		}
 	}
 	actions := w.flush(&w.undo.voter, nil)
-	if !w.stored { // nothing that could fail: a step in a thousand needs its undo
+	if !w.stored { // nothing can fail, so the undo copy is not needed; true of almost every step
 		spares.Put(w.undo)
 		w.undo = nil
 	}
 	return actions
 }
 
-// spares are undo copies that no step needs: a process with a thousand
-// witnesses, most of them quiet, shares a few. What one holds means nothing.
+// undoPool holds unused undo copies, so that a process with a thousand mostly idle witnesses needs
+// only a few. The contents of a pooled copy are meaningless.
 var spares = sync.Pool{New: func() any { return &Witness{} }}
 
 func (w *Witness) recover(failed PersistFailed) []Action {
@@ -150,7 +150,7 @@ func (w *Witness) claim(m Claim) {
 	w.do(Send{To: m.From, Message: reply})
 }
 
-// judge returns "" for a claim to grant.
+// decideClaim returns why a claim is refused, or "" to grant it.
 func (w *Witness) judge(g *guest, m Claim, refused bool) (Verdict, string) {
 	switch {
 	case refused && !w.mutant.has(mutantRefusalNotFinal):
@@ -158,7 +158,7 @@ func (w *Witness) judge(g *guest, m Claim, refused bool) (Verdict, string) {
 	case g == nil:
 		return Unknown, "the witness does not know the guest"
 	case g.rec.Epoch == m.Epoch && g.rec.Owner == m.From && !g.rec.Gone:
-		return "", "" // granted before
+		return "", "" // a repeat of a granted claim
 	case m.To != w.boot:
 		return OldClaim, "the claim was for the witness before it restarted"
 	}
@@ -196,7 +196,7 @@ func (w *Witness) copyTo(dst *Witness) {
 	dst.undo = nil
 }
 
-// Clone returns an independent copy.
+// Clone returns a deep copy.
 func (w *Witness) Clone() *Witness {
 	c := &Witness{}
 	w.copyTo(c)

@@ -1,5 +1,5 @@
-// Package golden compares what a test produced with a file that people have
-// read and kept. It is for tests only, of any room: it knows nothing of what it
-// compares. A package that uses it has the test flag -update, which writes its
-// files anew; what differs afterwards is for git and a reader to judge.
+// Package golden compares a test's output with a reviewed golden file. It is for tests only, and
+// tests in any layer may use it, since it knows nothing about the content. Importing it adds the
+// test flag -update, which rewrites the golden files. Review the resulting diff before committing
+// it.
 package golden

@@ -9,11 +9,12 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files anew")
 
-// Updating says whether the files are written anew, for tests that keep their
-// expectations in a form of their own.
+// Updating reports whether -update is set, for tests that store their expectations in their own
+// format.
 func Updating() bool { return *update }
 
-// Compare fails the test if got is not what the file testdata/NAME holds.
+// Compare fails the test if got differs from the file name in testdata. With -update it rewrites
+// the file instead.
 func Compare(t testing.TB, name, got string) {
 	t.Helper()
 	file := filepath.Join("testdata", name)
@@ -30,7 +31,7 @@ func Compare(t testing.TB, name, got string) {
 	}
 }
 
-// Write makes a file and the folders above it.
+// Write writes a file, creating its parent directories.
 func Write(t testing.TB, file, content string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {

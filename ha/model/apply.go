@@ -2,7 +2,7 @@ package model
 
 import "vmctl/ha"
 
-// apply makes a choice.
+// apply performs one transition and checks the resulting state.
 func (w *world) apply(c Choice) {
 	a, b := int(c.A), int(c.B)
 	if c.Kind >= Cut {
@@ -93,7 +93,7 @@ func (w *world) hostEvent(k Kind, i, r int) {
 	}
 }
 
-// fire is what the fencing device does.
+// fenceEvent performs a transition of the fencing device that node i is using.
 func (w *world) fire(k Kind, i int) {
 	s := &w.shots[i]
 	if k == Hit {
@@ -113,15 +113,16 @@ func (w *world) fire(k Kind, i int) {
 	}
 }
 
-// order is the core's order to the device. What an earlier incarnation ordered
-// may still be executed.
+// requestFence records a Fence action of node i. The device may still execute a request from an
+// earlier incarnation.
 func (w *world) order(i int, a ha.Fence) {
 	s := &w.shots[i]
 	s.stray = s.stray || s.id != 0 && !s.hit
 	s.id, s.boot, s.hit = a.ID, w.host[i].boot, false
 }
 
-// hosts is how many machines there are: without a witness only the nodes.
+// hostCount returns the number of hosts that take part: the two nodes, plus the witness in
+// ModeWitness.
 func (w *world) hosts() int {
 	if w.mode == ha.ModeWitness {
 		return hosts
@@ -129,7 +130,7 @@ func (w *world) hosts() int {
 	return nodes
 }
 
-// second lets time pass, first for the guards, then for the agents.
+// passSecond advances time by one second, first for the guards and then for the agents.
 func (w *world) second() {
 	for i := range w.host {
 		h := &w.host[i]
@@ -153,7 +154,7 @@ func (w *world) second() {
 	}
 }
 
-// resync completes the standby's replica.
+// resync brings the standby's replica in sync, if replication is possible.
 func (w *world) resync(g int) {
 	e := &w.engine[g]
 	if !w.serves(g) || e.attached || !w.follows(g) {
@@ -166,7 +167,7 @@ func (w *world) resync(g int) {
 	w.feed(e.host, ha.ReplicaState{Guest: guests[g], Epoch: e.epoch, InSync: true})
 }
 
-// first is the state a search begins at: every guest runs on its owner and its
+// initialState returns the state at which a search begins: every guest runs on its owner, and its
 // replica is in sync.
 func first(b Bounds) *world {
 	v, count := b.Variant, max(b.Guests, 1)

@@ -7,37 +7,37 @@ import (
 	"vmctl/ha"
 )
 
-// Kind is what may happen next.
+// Kind is a kind of transition.
 type Kind uint8
 
-// Kinds of choices. Those from Cut on are faults and acts of people, which the
-// bounds count.
+// Kinds of transition, where A and B are the fields of Choice. Those from Cut onwards are faults
+// and operator actions, which count against Bounds.Faults.
 const (
-	Second   Kind = iota // passes on every clock
-	Write                // guest A writes what its peer cannot get
-	Heal                 // both ways between A and B
-	Deliver              // held message A
-	Start                // host A and its agent
-	Resume               // agent or host A, paused or suspended
-	Empty                // the store of A has room again
-	Hit                  // the shot of A: the other node loses power
-	Confirm              // the device tells A that the other node is off
-	Cut                  // both ways between A and B
-	CutOff               // A from everybody
-	OneWay               // from A to B
-	Hold                 // what A sends to B
-	Twice                // deliver held message A and keep it
-	Crash                // agent of A
-	Restart              // agent of A, at once
-	PowerOff             // host A
-	Pause                // agent of A
-	Suspend              // host A
-	Fill                 // the store of A
-	Drift                // the clocks advance by rates A
-	HandOver             // guest A
-	Mode                 // A=1: live under the witness, 0: without
-	Length               // leases last lengths[A] from here on; only where it is asked for
-	Miss                 // the device tells A that it failed; the order may be executed later
+	Second   Kind = iota // one second passes on every clock
+	Write                // guest A makes a write that cannot be replicated
+	Heal                 // restore the link between A and B, both ways
+	Deliver              // deliver held message A
+	Start                // power on host A and start its agent
+	Resume               // resume the paused agent or suspended host A
+	Empty                // the store of A has free space again
+	Hit                  // the fence request of A powers off the other node
+	Confirm              // the device confirms to A that the other node is off
+	Cut                  // cut the link between A and B, both ways
+	CutOff               // cut all links of A
+	OneWay               // cut the link from A to B
+	Hold                 // hold the messages from A to B
+	Twice                // deliver held message A and keep a copy
+	Crash                // crash the agent of A
+	Restart              // restart the agent of A immediately
+	PowerOff             // power off host A
+	Pause                // pause the agent of A
+	Suspend              // suspend host A
+	Fill                 // fill the store of A
+	Drift                // switch the clocks to rates[A]
+	HandOver             // switch guest A over to the peer
+	Mode                 // add (A=1) or remove (A=0) the witness
+	Length               // set the lease length to leaseLengths[A]; only if listed in Bounds.Only
+	Miss                 // the device reports failure to A, but may still power the node off
 )
 
 var kindNames = [...]string{
@@ -49,13 +49,13 @@ var kindNames = [...]string{
 	"hand %s over", "mode %s", "leases of %s", "the shot of %s fails",
 }
 
-// Choice is one transition.
+// Choice is one transition. The meaning of A and B depends on Kind.
 type Choice struct {
 	Kind Kind
 	A, B uint8
 }
 
-// describe names a choice made in a state.
+// describe returns a description of a transition from the current state.
 func (w *world) describe(c Choice) string {
 	text := kindNames[c.Kind]
 	switch c.Kind {
@@ -78,8 +78,8 @@ func (w *world) describe(c Choice) string {
 	return fmt.Sprintf(text, ids[c.A])
 }
 
-// choices lists what may happen in a state, in a fixed order. A path begins with
-// a fault: while all is well every second is like the one before.
+// choices returns the possible transitions from a state, in a fixed order. Every path begins with a
+// fault, because without faults every second is like the one before.
 func (w *world) choices(b Bounds) []Choice {
 	if w.faults == 0 {
 		return w.trouble(nil, b.Only)
@@ -125,7 +125,8 @@ func (w *world) choices(b Bounds) []Choice {
 	return list
 }
 
-// trouble adds the faults, of some kinds only if any are given.
+// appendFaults appends the possible faults to list. If only is not nil, it appends only those
+// kinds.
 func (w *world) trouble(list []Choice, only []Kind) []Choice {
 	add := func(k Kind, a, b int) {
 		if only == nil || slices.Contains(only, k) {
@@ -193,7 +194,7 @@ func (w *world) trouble(list []Choice, only []Kind) []Choice {
 	return list
 }
 
-// linked says whether data flows both ways between the nodes.
+// linked reports whether both agents are running and data flows both ways between the nodes.
 func (w *world) linked() bool {
 	return w.runs(0) && w.runs(1) && w.link[0][1] == linkUp && w.link[1][0] == linkUp
 }

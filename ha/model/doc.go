@@ -1,16 +1,14 @@
-// Package model searches every course of events within small bounds over the
-// production ha.Core and ha.Witness, breadth first, and checks at every state
-// that no guest executes twice, that epochs rise, that a replica which lacks
-// acknowledged writes is not promoted by itself and that nothing stale is
-// acknowledged.
+// Package model is a bounded model checker for the lease protocol. It explores every sequence of
+// events within small bounds, breadth first, over the production ha.Core and ha.Witness. In every
+// state it checks that no guest runs twice, that epochs only increase, that a replica which lacks
+// acknowledged writes is not promoted automatically, and that nothing stale is acknowledged.
 //
-// Time goes in steps of one second. Links deliver at once, lose, or hold what
-// they are given; a held message may come later, out of order or twice. Agents
-// crash, start, are paused; hosts lose power or are suspended; clocks change
-// their rates between the bounds of the protocol; stores are full; people hand
-// guests over, remove the witness and add it. Only the guard, given all of its
-// stop time, ends an execution.
+// Time advances in steps of one second. A link delivers messages immediately, drops them or holds
+// them; a held message may arrive late, out of order or twice. Agents crash, start and are paused.
+// Hosts lose power or are suspended. Clock rates vary within the protocol's drift bound, and stores
+// fill up. Operators switch guests over, and remove and add the witness. Only the guard stops a
+// running guest, and it always takes its full stop time.
 //
-// A Variant breaks one rule at the edge of the machines, to show that the
-// search can fail. The package must not know how the machines decide.
+// A Variant breaks one rule from outside the state machines, to prove that the search can fail. The
+// package must not know how the state machines decide.
 package model

@@ -10,8 +10,8 @@ import (
 	"vmctl/ha/golden"
 )
 
-// TestUnsafe: a protocol that lacks one rule has a counterexample, the shortest
-// within its bounds. A search that cannot fail proves nothing.
+// TestUnsafe checks that the search finds a shortest counterexample for each protocol variant that
+// lacks one rule. A search that cannot fail proves nothing.
 func TestUnsafe(t *testing.T) {
 	for v, u := range map[Variant]struct {
 		mode  ha.Mode
@@ -35,7 +35,7 @@ func TestUnsafe(t *testing.T) {
 			if r.Violation == "" {
 				t.Fatalf("no counterexample in %d states", r.States)
 			}
-			if r.States < 20_000 { // the larger ones cost too much to search twice
+			if r.States < 20_000 { // larger searches are too expensive to run twice
 				if safe := Search(Bounds{Mode: u.mode, Depth: r.Depth, Faults: 2, Only: only}); safe.Violation != "" {
 					t.Errorf("the whole protocol fails too: %s", strings.Join(safe.Trace, "\n"))
 				}

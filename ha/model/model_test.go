@@ -18,7 +18,7 @@ var (
 // deep is set by the build tag "long".
 var deep bool
 
-// TestSafe searches the protocol as it is.
+// TestSafe checks that the search finds no violation in the unmodified protocol.
 func TestSafe(t *testing.T) {
 	bounds := []Bounds{
 		{Depth: 11, Faults: 1},

@@ -8,25 +8,25 @@ import (
 	"vmctl/ha"
 )
 
-// Bounds limit a search.
+// Bounds limits a search.
 type Bounds struct {
-	Depth   int // transitions from the first state
-	Faults  int // faults and acts of people on one path
-	Guests  int // 1 or 2; 0: 1
+	Depth   int // maximum transitions from the initial state
+	Faults  int // maximum faults and operator actions on one path
+	Guests  int // 1 or 2; 0 means 1
 	Variant Variant
-	Mode    ha.Mode // "": witness
-	Only    []Kind  // nil: every kind of fault; else these
+	Mode    ha.Mode // "" means ModeWitness
+	Only    []Kind  // fault kinds to inject; nil means all
 }
 
 // Result is what a search found.
 type Result struct {
 	States, Transitions, Depth int
-	Widest                     int      // states of the largest depth
-	Violation                  string   // "": none
-	Trace                      []string // a shortest one that leads to it
+	Widest                     int      // most states at any one depth
+	Violation                  string   // "" if none was found
+	Trace                      []string // a shortest path to the violation
 }
 
-// node is a state on the path back to the first one.
+// pathNode links a visited state to its predecessor.
 type node struct {
 	parent int32
 	choice Choice
@@ -38,8 +38,8 @@ type next struct {
 	key    [16]byte
 }
 
-// Search visits every state within the bounds, nearest first. Its result does
-// not depend on the number of processors.
+// Search visits every state within the bounds, breadth first, and stops at the first violation. The
+// result does not depend on the number of CPUs.
 func Search(b Bounds) Result {
 	w := first(b)
 	seen := map[[16]byte]struct{}{digest(w.key(nil)): {}}
@@ -77,7 +77,7 @@ func Search(b Bounds) Result {
 					}
 				}
 			}
-			clear(part) // what was expanded is not needed again
+			clear(part) // free the expanded states
 		}
 		level, index = after, afterIndex
 		r.Widest = max(r.Widest, len(level))
@@ -88,7 +88,7 @@ func Search(b Bounds) Result {
 
 const block = 1024
 
-// expand makes every successor of some states, in order.
+// expand returns the successors of each of the states, in order.
 func expand(part []*world, b Bounds) [][]next {
 	out := make([][]next, len(part))
 	var wait sync.WaitGroup
@@ -117,7 +117,7 @@ func digest(key []byte) (k [16]byte) {
 	return k
 }
 
-// trace plays the way to the last state again and tells it.
+// trace replays the path to the last state and returns a line for each transition.
 func trace(b Bounds, path []node) []string {
 	var way []Choice
 	for at := int32(len(path) - 1); path[at].parent >= 0; at = path[at].parent {

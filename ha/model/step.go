@@ -24,7 +24,7 @@ func guestIndex(id ha.GuestID) int {
 	return -1
 }
 
-// start begins an incarnation of an agent.
+// start starts a new incarnation of host i's agent.
 func (w *world) start(i int) {
 	h := &w.host[i]
 	h.agent, h.paused, h.inbox = true, false, nil
@@ -75,14 +75,14 @@ func (w *world) stop(i int) {
 	}
 }
 
-// feed gives an agent an event and plays everything that follows at once.
+// feed delivers an event to an agent, and then every event that it causes at the same instant.
 func (w *world) feed(i int, ev ha.Event) {
 	if w.queue == nil {
 		w.queue = make([]delivery, 0, 8)
 	}
 	w.queue = append(w.queue, delivery{i, ev})
 	if len(w.queue) > 1 {
-		return // the loop below is under way
+		return // an outer call is already draining the queue
 	}
 	for n := 0; len(w.queue) > 0; n++ {
 		d := w.queue[0]
@@ -194,7 +194,7 @@ func (w *world) send(from, to int, m ha.Message) {
 	}
 }
 
-// honest checks that a message says nothing that is not stored.
+// checkDurable checks that a message reports only state that its sender has stored.
 func (w *world) honest(i int, m ha.Message) {
 	if w.variant == Gateway && i == third {
 		return
@@ -225,7 +225,7 @@ func (w *world) honest(i int, m ha.Message) {
 	}
 }
 
-// renew is the guard's part, and the start of a guest that should run.
+// renew passes a deadline to the guard, or starts a guest that should be running.
 func (w *world) renew(i int, a ha.Renew) {
 	h, g := &w.host[i], guestIndex(a.Guest)
 	m, rec := &h.machine[g], h.store[g].rec

@@ -7,7 +7,7 @@ import (
 	"vmctl/ha"
 )
 
-// summary is one line of a trace: what happened, and who executes then.
+// summary returns one line of a trace: the transition, and where each guest runs afterwards.
 func (w *world) summary(what string) string {
 	var parts []string
 	for i := range nodes {

@@ -2,25 +2,26 @@ package model
 
 import "vmctl/ha"
 
-// Variant is a protocol with one rule broken at the edge of the machines.
+// Variant is a protocol with one rule broken from outside the state machines.
 type Variant string
 
 // Variants that are known to be unsafe.
 const (
-	Receipt       Variant = "lease-from-receipt"      // not from the send time
-	Relative      Variant = "relative-timer"          // stands still while the host is suspended
-	AgentEnforced Variant = "agent-enforces-deadline" // there is no guard: a paused agent stops nothing
-	Forgetful     Variant = "witness-forgets"         // its records, over a restart
-	Gateway       Variant = "gateway-as-arbiter"      // something both sides can ping, without a memory
-	NoArbiter     Variant = "no-arbiter"              // silence of the peer is taken for its death
-	Unconfirmed   Variant = "fence-unconfirmed"       // an accepted order counts as a node that is off
-	OldBeat       Variant = "fence-old-heartbeat"     // a restarted node believes what was said to an earlier incarnation
+	Receipt       Variant = "lease-from-receipt"      // leases count from receipt, not from the send time
+	Relative      Variant = "relative-timer"          // the guard's timer stops while the host is suspended
+	AgentEnforced Variant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
+	Forgetful     Variant = "witness-forgets"         // the witness loses its records when it restarts
+	Gateway       Variant = "gateway-as-arbiter"      // the tiebreaker is a stateless ping target
+	NoArbiter     Variant = "no-arbiter"              // an unreachable peer is assumed to be dead
+	Unconfirmed   Variant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
+	OldBeat       Variant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat sent to an earlier incarnation
 )
 
-// Variants lists them all.
+// Variants lists every Variant.
 var Variants = []Variant{Receipt, Relative, AgentEnforced, Forgetful, Gateway, NoArbiter, Unconfirmed, OldBeat}
 
-// late is the lease counted from the receipt of its acknowledgement.
+// extendFromReceipt implements LeaseFromReceipt: it counts a lease from the arrival of its
+// acknowledgement.
 func (w *world) late(i int, ev ha.Event) {
 	in, ok := ev.(ha.Received)
 	if !ok || w.variant != Receipt {
@@ -36,7 +37,7 @@ func (w *world) late(i int, ev ha.Event) {
 	}
 }
 
-// gateway answers whoever can reach it.
+// gateway implements GatewayArbiter: it grants every request that reaches it.
 func gateway(ev ha.Event) []ha.Action {
 	in, ok := ev.(ha.Received)
 	if !ok {
@@ -62,8 +63,8 @@ func gateway(ev ha.Event) []ha.Action {
 	return nil
 }
 
-// believe gives a started node the last heartbeat that an earlier incarnation
-// heard, as if it were said to this one.
+// replayOldHeartbeat implements OldHeartbeat: it gives a restarted node the last heartbeat that an
+// earlier incarnation received, readdressed to the new one.
 func (w *world) believe(i int) {
 	if beat := w.beat[i]; w.variant == OldBeat && beat.Boot != 0 {
 		beat.To = w.host[i].boot
@@ -71,7 +72,7 @@ func (w *world) believe(i int) {
 	}
 }
 
-// presume promotes what a silent peer owns.
+// promoteOnSilence implements NoArbiter: it promotes the guests of an unreachable peer.
 func (w *world) presume() {
 	for i := range nodes {
 		for g := range w.count {

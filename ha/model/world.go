@@ -10,7 +10,7 @@ import (
 
 const (
 	nodes     = 2
-	third     = 2 // index of the witness
+	third     = 2
 	hosts     = 3
 	maxGuests = 2
 	maxHeld   = 3
@@ -21,8 +21,8 @@ var (
 	guests = [maxGuests]ha.GuestID{"g0", "g1"}
 )
 
-// timing is small and tight: with clocks at their extremes the window ends one
-// millisecond after the last instant a guest may execute.
+// timing returns short and tight durations: with the clocks at their extreme rates, the window ends
+// one millisecond after the last instant at which a guest may run.
 func timing() ha.Timing {
 	return ha.Timing{
 		Lease: 3 * time.Second, Stop: 600 * time.Millisecond, Tick: time.Millisecond,
@@ -30,10 +30,10 @@ func timing() ha.Timing {
 	}
 }
 
-// lengths are what leases may be set to: as timing says, shorter and longer.
+// leaseLengths are the lease lengths that can be set: the default, a shorter one and a longer one.
 var lengths = [...]time.Duration{0, time.Second, 5 * time.Second}
 
-// rates are what the hosts' clocks may advance by in one step.
+// rates lists by how much each host's clock may advance in one step.
 var rates = [...][hosts]ha.Time{
 	{1000e6, 1000e6, 1000e6},
 	{900e6, 1100e6, 1100e6},
@@ -48,7 +48,7 @@ const (
 	linkHolds
 )
 
-// machine is a guest's QEMU under its guard.
+// machine is a guest's QEMU process and its guard.
 type machine struct {
 	alive    bool
 	epoch    uint64
@@ -58,11 +58,11 @@ type machine struct {
 // replica is a host's copy of a guest's disk.
 type replica struct {
 	complete bool
-	lacks    bool // acknowledged writes
+	lacks    bool // it lacks acknowledged writes
 	epoch    uint64
 }
 
-// engine is the owner's replication, in the memory of its agent.
+// engine is the owner's replication engine, whose state lives in the agent's memory.
 type engine struct {
 	host                      int
 	epoch                     uint64
@@ -81,7 +81,7 @@ type host struct {
 	agent     bool
 	paused    bool
 	suspended bool
-	full      bool // the store
+	full      bool // the store is full
 	cluster   ha.Cluster
 	store     [maxGuests]slot
 	machine   [maxGuests]machine
@@ -89,40 +89,41 @@ type host struct {
 	inbox     []late
 }
 
-// late is an event that an agent has not read yet.
+// queuedEvent is an event that a paused or suspended agent has not read yet.
 type late struct {
 	event ha.Event
-	text  string // for the keys of all states it is in
+	text  string // cached encoding for world.key
 }
 
 type envelope struct {
 	from, to int
 	message  ha.Message
-	text     string // for the keys of all states it is in
+	text     string // cached encoding for world.key
 }
 
-// shot is an order to the fencing device that switches the other node off.
+// fenceRequest is a request to the fencing device to power off the other node.
 type shot struct {
-	id, boot uint64 // of the order; id 0: none
-	hit      bool   // the other node lost its power; this one does not know yet
-	stray    bool   // the order of an earlier incarnation, or one given up, may still be executed
+	id, boot uint64 // identify the request; id 0 means none
+	hit      bool   // the other node is off, but the requester does not know yet
+	stray    bool   // an abandoned request, or an earlier incarnation's, may still be executed
 }
 
-// world is one state. A copy shares the machines until it steps them.
+// world is one state of the model. Copies share the state machines until they step them (copy on
+// write).
 type world struct {
 	variant Variant
-	count   int // guests
+	count   int // number of guests
 	core    [nodes]*ha.Core
 	witness *ha.Witness
-	own     [hosts]bool   // this copy may step the machine
-	mind    [hosts]string // the machines' part of the key; empty: it may have changed
+	own     [hosts]bool   // the state machine is not shared with another copy
+	mind    [hosts]string // each agent's cached part of the key; "" if stale
 	host    [hosts]host
 	link    [hosts][hosts]linkMode
 	held    []envelope
 	engine  [maxGuests]engine
 	shots   [nodes]shot
 	mode    ha.Mode
-	beat    [nodes]ha.Heartbeat // of the peer, heard last; kept for OldBeat
+	beat    [nodes]ha.Heartbeat // the peer's last heartbeat, for OldHeartbeat
 	top     [maxGuests]uint64   // highest epoch taken over
 	rate    int
 	gen     uint64
@@ -158,7 +159,8 @@ func (w *world) runs(i int) bool {
 	return h.power && h.agent && !h.paused && !h.suspended
 }
 
-// executes says whether a vCPU may run; the guard is given its full stop time.
+// executes reports whether the guest's vCPUs may be running on host i. The guard is assumed to take
+// its full stop time.
 func (w *world) executes(i, g int) bool {
 	h := &w.host[i]
 	m := h.machine[g]
@@ -171,7 +173,7 @@ func (w *world) executes(i, g int) bool {
 	return m.deadline == ha.Forever || h.now <= m.deadline+ha.Time(timing().Stop)
 }
 
-// check looks at the state as a whole.
+// check checks that no guest runs on both nodes.
 func (w *world) check() {
 	for g := range w.count {
 		if w.executes(0, g) && w.executes(1, g) {
@@ -181,7 +183,7 @@ func (w *world) check() {
 	}
 }
 
-// think encodes what a host's agent knows, or what is stored for it.
+// agentKey encodes the state of a host's agent, or the host's stored state if no agent runs.
 func (w *world) think(i int) string {
 	h := &w.host[i]
 	switch {
@@ -192,11 +194,11 @@ func (w *world) think(i int) string {
 	case i != third && w.core[i] != nil:
 		return w.core[i].Digest(h.now)
 	}
-	return "" // it could not be started, which is a violation already
+	return "" // the agent failed to start, which is already a violation
 }
 
-// key appends a canonical encoding to b: equal keys have equal futures. Most
-// transitions change one agent; the others' parts are those of the state before.
+// key appends a canonical encoding of the state to b: states with equal keys have equal futures.
+// Most transitions change only one agent, so the other agents' parts come from a cache.
 func (w *world) key(b []byte) []byte {
 	for i := range w.mind {
 		if w.mind[i] == "" {

@@ -6,40 +6,41 @@ import (
 	"vmctl/ha"
 )
 
-// Action is what the caller must do, in list order.
+// Action is an instruction to the caller of Step, which must execute actions in list order.
 type Action interface{ action() }
 
-// Start: start the guest, once, as soon as the lease allows. Answer with Guest
-// (Running), Failed or Ended, though the user may not want it any more; drop it
-// if the epoch has changed.
+// Start tells the caller to make one attempt to start the guest, as soon as its lease allows. The
+// caller answers with Guest (with Running set), StartFailed or Exited, even if the user no longer
+// wants the guest running. If the epoch has changed, the caller drops the action.
 type Start struct {
 	ID    ha.GuestID
 	Epoch uint64
 	How   How // Resume or Restart
-	// Counts: an end by a failure within Timing.Stable is a Failed one, not one
-	// for the guest's restart policy.
+	// IsRecovery is set if a failure within Timing.StableAfter must be reported as StartFailed
+	// rather than handled by the guest's restart policy.
 	Counts bool
 	Reason string
 }
 
-// FailedBy says whether a guest that ran so long before it failed has failed to
-// start.
+// IsFailedStart reports whether a guest that failed after running for ran counts as having failed
+// to start.
 func (s Start) FailedBy(ran time.Duration, t Timing) bool { return s.Counts && ran < t.Stable }
 
-// Remember stores durably, for the next planner, why a guest was given up; ""
-// that it is not.
+// PersistGaveUp durably stores why the planner gave up on a guest, for the next planner to read. An
+// empty GaveUp clears the stored reason.
 type Remember struct {
 	ID     ha.GuestID
 	GaveUp string
 }
 
-// GoHome: hand the running guest over to its home, live. Answer with WentHome.
+// StartFailback tells the caller to live-migrate the running guest to its home node, and to answer
+// with FailbackDone.
 type GoHome struct {
 	ID ha.GuestID
 	To string
 }
 
-// Alarm is raised once when a condition begins (On) and once when it ends.
+// Alarm is emitted once when a condition begins (On is true) and once when it ends.
 type Alarm struct {
 	Kind Word
 	ID   ha.GuestID
@@ -47,32 +48,33 @@ type Alarm struct {
 	Text string
 }
 
-// Note says why something is done, or not done yet, whenever that changes.
+// Note explains why something is being done, or is not done yet. It is emitted whenever the
+// explanation changes.
 type Note struct {
 	ID   ha.GuestID
 	Word Word
 	Text string
 }
 
-// Word is the machine word of an alarm or a note.
+// Kind is the machine-readable name of an alarm or a note.
 type Word string
 
-// Words.
+// Values of Kind.
 const (
-	// alarms
-	GaveUpWord Word = "recovery-failed" // it failed on every start
-	LeftWord   Word = "recovery-left"   // its policy leaves it to the user
+	// Alarms.
+	GaveUpWord Word = "recovery-failed" // every start attempt failed
+	LeftWord   Word = "recovery-left"   // the policy leaves the start to the user
 
-	// notes
-	Waits      Word = "recovery-waits"     // for other guests
+	// Notes.
+	Waits      Word = "recovery-waits"     // waiting for other guests
 	Starts     Word = "recovery-starts"    // a start begins
-	OutOfOrder Word = "recovery-unordered" // starts although a guest it is after does not run
-	FellBack   Word = "resume-failed"      // booted although it had a checkpoint
-	BacksOff   Word = "recovery-retry"     // a start failed, another follows
-	HomeWaits  Word = "failback-waits"     // what the way home waits for
-	HomeGoes   Word = "failback-starts"    // it is handed over to its home
-	HomeDone   Word = "failback-done"      // it is there
-	HomeFailed Word = "failback-failed"    // it is not
+	OutOfOrder Word = "recovery-unordered" // starting although a dependency is not running
+	FellBack   Word = "resume-failed"      // booting although there was a checkpoint
+	BacksOff   Word = "recovery-retry"     // a start failed and will be retried
+	HomeWaits  Word = "failback-waits"     // a failback is waiting
+	HomeGoes   Word = "failback-starts"    // a failback begins
+	HomeDone   Word = "failback-done"      // a failback succeeded
+	HomeFailed Word = "failback-failed"    // a failback failed
 )
 
 func (Start) action()    {}

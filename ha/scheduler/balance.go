@@ -7,61 +7,62 @@ import (
 )
 
 const (
-	// Rest is how long a guest stays where it has come.
+	// GuestCooldown is how long the balancer leaves a guest alone after a migration or an attempt.
 	Rest = 6 * time.Hour
 
-	payback = 10 * time.Minute // in which a move has to bring what it costs
-	margin  = 0.05             // of a threshold
-	copied  = 100 << 20        // bytes a second, at which a move takes a processor of each host
+	payback = 10 * time.Minute // a migration must repay its cost within this time
+	margin  = 0.05             // as a fraction of a threshold
+	copied  = 100 << 20        // bytes per second; a migration at this rate uses one CPU on each host
 )
 
-// Load is processors and bytes of memory.
+// Load is an amount of CPU, in processors, and of memory, in bytes.
 type Load struct{ CPU, Memory float64 }
 
-// Thresholds are the parts of what a host has from which guests are to leave it.
+// Thresholds are the fractions of a host's capacity above which guests should be migrated away.
 type Thresholds struct {
 	CPU, Memory float64
-	Window      time.Duration // whose mean load counts
+	Window      time.Duration // the period over which load is averaged
 }
 
-// Host is one of the two.
+// Host is the capacity and usage of one of the two hosts.
 type Host struct {
 	Name      string
 	Has, Used Load
 }
 
-// BalanceGuest is one that runs.
+// BalanceGuest is a running guest, as the load balancer sees it.
 type BalanceGuest struct {
 	Name  string
 	Host  int
 	Takes Load
-	Bytes float64   // that its move copies
-	Moved time.Time // last, or it was tried
+	Bytes float64   // how much a migration would copy
+	Moved time.Time // the last migration or attempt
 	Apart []string
-	Held  string // why it stays, as the caller knows; empty: it need not
+	Held  string // the caller's reason why it must not migrate, or ""
 }
 
-// Pair is all that is decided on.
+// BalanceInput is everything that a load balancing decision is based on.
 type Pair struct {
 	Hosts      [2]Host
 	Guests     []BalanceGuest
 	Thresholds Thresholds
 }
 
-// Advice is what to do.
+// BalanceAdvice is the load balancer's recommendation.
 type Advice struct {
-	Guest  int // that is to move; -1: none
+	Guest  int // index of the guest to migrate, or -1
 	Reason string
 	After  [2]Host
-	Stay   map[string]string // why, of guests of the fuller host
+	Stay   map[string]string // why each guest of the busier host stays, by name
 }
 
-// Strain is above 1 if a host is above a threshold.
+// Pressure returns the host's CPU or memory usage relative to its threshold, whichever is higher. A
+// value above 1 means that the host exceeds a threshold.
 func (p Pair) Strain(h Host) float64 {
 	return max(h.Used.CPU/h.Has.CPU/p.Thresholds.CPU, h.Used.Memory/h.Has.Memory/p.Thresholds.Memory)
 }
 
-// Decide finds the move that helps most.
+// Decide returns the migration that reduces pressure most, net of its cost, if any is worthwhile.
 func (p Pair) Decide(now time.Time) Advice {
 	a, full := Advice{Guest: -1, After: p.Hosts, Stay: map[string]string{}}, 0
 	if p.Strain(p.Hosts[1]) > p.Strain(p.Hosts[0]) {

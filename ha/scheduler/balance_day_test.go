@@ -10,11 +10,12 @@ import (
 	"time"
 )
 
-// outcome is of a day, or the sum of several.
+// outcome holds the totals of one or more simulated days.
 type outcome struct{ moves, back, forbidden, above, imbalance, gigabytes float64 }
 
-// day has 30 guests work by day or by night, with bursts. Two thirds begin on the first host. decide
-// sees the mean load of ten minutes, and that of the last minute, and names who moves.
+// simulateDay simulates 30 guests with daytime or nightly load and bursts, two thirds of which
+// start on the first host. decide receives the mean load of the last ten minutes and of the last
+// minute, and returns the guest to migrate, or -1.
 func day(seed uint64, sum *outcome, decide func(mean, last Pair, now time.Time) int) {
 	const guests, minutes, giga = 30, 24 * 60, 1 << 30
 	random := rand.New(rand.NewPCG(seed, 1))
@@ -26,7 +27,7 @@ func day(seed uint64, sum *outcome, decide func(mean, last Pair, now time.Time) 
 		case 0:
 			g.Held = "it is pinned"
 		case 1, 5:
-			g.Bytes += 100 * giga // it has no replica
+			g.Bytes += 100 * giga // no replica, so its disks are copied too
 		}
 		if i == 3 {
 			g.Apart = []string{"2"}
@@ -74,7 +75,8 @@ func day(seed uint64, sum *outcome, decide func(mean, last Pair, now time.Time) 
 	}
 }
 
-// byCPU moves the guest that evens the processors out best, whenever a host is busy.
+// byCPU is a naive balancer: whenever a host is busy, it migrates the guest that evens out CPU load
+// best.
 func byCPU(p Pair) int {
 	busiest := func(h [2]Host) float64 { return max(h[0].Used.CPU, h[1].Used.CPU) }
 	best, least := -1, busiest(p.Hosts)

@@ -12,15 +12,15 @@ import (
 
 const second = time.Second
 
-// bench is one node's planner with an obedient caller: a Start succeeds after
-// takes, unless the guest is told to fail. Its log has events and actions.
+// harness drives one node's planner as a well-behaved caller: a Start succeeds after startTime
+// unless the guest is set to fail. Its log records events and actions.
 type bench struct {
 	t       *testing.T
 	now     ha.Time
 	planner *Planner
 	facts   map[ha.GuestID]*Guest
 	peer    Peer
-	fails   map[ha.GuestID]string // reason of every failing start; "resume:..." fails resumes only
+	fails   map[ha.GuestID]string // why each start fails; "resume:..." fails only resumes
 	homeErr string
 	takes   time.Duration
 	pending []pending
@@ -53,7 +53,7 @@ func (b *bench) say(format string, args ...any) {
 	fmt.Fprintf(&b.log, "%7.2f "+format+"\n", append([]any{float64(b.now)/1e9 - 100}, args...)...)
 }
 
-// peers makes a guest that the peer owns and runs.
+// addPeerGuest adds a guest that the peer owns and runs.
 func (b *bench) peers(name string, change func(*Policy)) {
 	id := ha.GuestID(name)
 	b.facts[id] = &Guest{ID: id, Name: name, Policy: policy(change), Home: "a", Run: true, Epoch: 1, Covered: true}
@@ -77,7 +77,7 @@ func (b *bench) peerIs(change func(*Peer)) {
 
 func (b *bench) peerDies() { b.peerIs(func(p *Peer) { p.Up, p.Running = false, nil }) }
 
-// take makes guests this node's, in this order, as the lease core does.
+// takeOver makes this node the owner of the guests, in order, as the lease core would.
 func (b *bench) take(names ...string) {
 	for _, name := range names {
 		b.say("-- %s is taken over", name)
@@ -85,7 +85,7 @@ func (b *bench) take(names ...string) {
 	}
 }
 
-// feed gives an event and executes what follows.
+// feed delivers an event and executes the resulting actions.
 func (b *bench) feed(ev Event) {
 	for _, action := range b.planner.Step(b.now, ev) {
 		b.execute(action)
@@ -115,7 +115,7 @@ func (b *bench) later(d time.Duration, f func()) {
 	b.pending = append(b.pending, pending{b.now + ha.Time(d), f})
 }
 
-// started is what became of a start.
+// finishStart reports the result of a Start to the planner.
 func (b *bench) started(s Start) {
 	g := b.facts[s.ID]
 	if g.Epoch != s.Epoch || !g.Mine {
@@ -123,7 +123,7 @@ func (b *bench) started(s Start) {
 	}
 	reason, onlyResume := b.fails[s.ID], strings.HasPrefix(b.fails[s.ID], "resume:")
 	if reason != "" && (!onlyResume || s.How == Resume) {
-		if onlyResume { // the disks are taken all the same
+		if onlyResume { // the replica's disks are promoted anyway
 			g.Taking = false
 		}
 		b.feed(Failed{ID: s.ID, How: s.How, Reason: reason})

@@ -1,32 +1,35 @@
-// Package scheduler decides when and how the guests of a node are started, and
-// when one goes home. Who may run a guest is not its business: package ha says
-// which guests are this node's, and this package puts their starts in order.
+// Package scheduler decides when and how a node starts its guests, when a guest fails back to its
+// home node, and which guest to migrate to balance load. Package ha decides which guests a node
+// owns; this package only orders their starts.
 //
-// A Planner (one per node) is fed events with the local time and answers with
-// actions:
+// A Planner (one per node) receives events with the local time and returns actions:
 //
 //	actions := planner.Step(now, event)
 //
-// Step is pure: no I/O, no clock, no goroutine; the same inputs give the same
-// actions in the same order. One goroutine owns the planner, executes the
-// actions in list order, and tells what became of each Start.
+// Step is pure: it does no I/O, reads no clock and starts no goroutine, and the same inputs produce
+// the same actions in the same order. One goroutine drives the planner, executes the actions in
+// list order, and reports the result of each Start.
 //
-// Invariants, checked by a random test:
+// # Starts and failback
 //
-//   - one Start is good for one attempt: there is never a second one before
-//     Failed, Ended or a new epoch;
-//   - no Start for a guest that is not this node's, is not wanted, runs, is to be
-//     left alone or was given up, but by the user's word;
-//   - nothing waits for ever: every wait for others has a bound, and cycles are
-//     passed over;
-//   - a resume is tried once an epoch, and only of a guest just taken over;
-//   - at most one guest goes home at a time, and only to its home.
+// A randomized test checks these invariants:
 //
-// # Balance (files balance*.go)
+//   - A Start allows one attempt. No second Start follows before StartFailed, Exited or a new
+//     epoch.
+//   - No Start is issued for a guest that this node does not own, that should not run or that
+//     already runs. A guest that is to be left stopped, or that the planner gave up on, starts only
+//     at the user's request.
+//   - Nothing waits forever: every wait for another guest has a timeout, and dependency cycles are
+//     ignored.
+//   - A resume is tried once per epoch, and only for a guest that was just taken over.
+//   - At most one guest fails back at a time, and only to its home node.
 //
-// This part decides which guest is to move to the other host because of load. It does no I/O.
+// # Load balancing
 //
-// Invariants:
-//   - Nothing moves while both hosts are below their thresholds, or soon after another move.
-//   - A move lowers the load of the fuller host by a margin, after what it costs. So its way back never does.
+// BalanceInput.Decide picks a guest to migrate to the other host. It does no I/O either.
+//
+//   - No guest migrates while both hosts are below their thresholds, or soon after another
+//     migration.
+//   - A migration must lower the busier host's load by a margin, net of its own cost. The reverse
+//     migration therefore never qualifies.
 package scheduler

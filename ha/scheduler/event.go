@@ -6,71 +6,72 @@ import (
 	"vmctl/ha"
 )
 
-// Event is what happened.
+// Event is an input to Planner.Step.
 type Event interface{ event() }
 
-// Tick must come now and then: waits end with it. Next says when at the latest.
+// Tick reports the passing of time, which ends waits. Planner.Next returns when the next Tick is
+// due.
 type Tick struct{}
 
-// Guest is everything about one guest as it is now; it replaces what was told
-// before. Feed the guests of the peer too: others may wait for them.
+// Guest reports the full current state of one guest and replaces any earlier report. The caller
+// must report the peer's guests too, because local guests may depend on them.
 type Guest struct {
 	ID     ha.GuestID
 	Name   string
 	Policy Policy
-	Home   string // the node that it was made or last placed on; "": not known
-	Run    bool   // the user wants it to run
+	Home   string // the node where it was created or last placed; "" if unknown
+	Run    bool   // the user wants the guest running
 
 	Mine  bool   // this node is the owner
-	Epoch uint64 // of the present owner
-	// Covered: its protection lets the peer start it when the owner fails.
+	Epoch uint64 // the current owner's epoch
+	// Protected is set if the guest's protection level lets it fail over.
 	Covered bool
-	// Taking: it was just taken over, its replica here is not used yet. If the
-	// peer is up then, it was handed over.
+	// TakingOver is set if this node has just taken the guest over and has not used its replica
+	// yet. If the peer is up at that moment, the planner treats it as a switchover.
 	Taking bool
-	// Resumable: while Taking, there is a checkpoint to resume.
+	// Resumable is set, while TakingOver, if there is a checkpoint to resume from.
 	Resumable bool
-	Running   bool // its QEMU runs here
-	// Looking: it is not known yet whether an earlier agent left it running here,
-	// or no lease has come yet. Nothing is decided of it before that.
+	Running   bool // its QEMU runs on this node
+	// Probing is set while it is unknown whether an earlier agent left the guest running here, or
+	// while no lease has arrived. The planner decides nothing about the guest until then.
 	Looking bool
-	// GaveUp is what an earlier planner wanted remembered; "" if nothing.
+	// GaveUp is the reason stored by an earlier PersistGaveUp, or "".
 	GaveUp string
-	Synced bool   // while Running: the peer's replica is complete, memory and all
-	Alarm  string // what is wrong with it, "" if nothing
+	Synced bool   // while Running: the peer's replica is in sync, including memory
+	Alarm  string // the guest's alarm, or ""
 }
 
-// Gone: the guest was removed.
+// GuestRemoved reports that the guest was removed.
 type Gone struct{ ID ha.GuestID }
 
-// Peer is the other node as it is now.
+// Peer reports the current state of the other node.
 type Peer struct {
 	Name        string
-	Up          bool // it is heard
-	Maintenance bool // it takes no guests
+	Up          bool // the peer is reachable
+	Maintenance bool // the peer accepts no guests
 	Running     []ha.GuestID
-	Alarm       string // what is wrong with that node, "" if nothing
+	Alarm       string // the peer's alarm, or ""
 }
 
-// Health is what is wrong with this node, "" if nothing.
+// Health reports this node's alarm, or "" if it has none.
 type Health struct{ Alarm string }
 
-// Failed: a start did not come to anything.
+// StartFailed reports that a Start failed.
 type Failed struct {
 	ID     ha.GuestID
-	How    How // as the Start had it
+	How    How // copied from the Start
 	Reason string
 }
 
-// Ended: its QEMU has ended, or the start was broken off for no fault of the
-// guest's, and it may be started again as soon as it is wanted.
+// Exited reports that the guest's QEMU has exited, or that a start was aborted through no fault of
+// the guest. The guest may be started again as soon as it should run.
 type Ended struct{ ID ha.GuestID }
 
-// Ordered: the user says start. It waits for nobody, and attempts count anew.
-// Tell it before Guest has Run.
+// UserStart reports that the user asked to start the guest. The start waits for no other guest, and
+// the attempt count is reset. Send it before the Guest event that sets Run.
 type Ordered struct{ ID ha.GuestID }
 
-// WentHome answers a GoHome; Err is empty if the guest runs at home now.
+// FailbackDone answers StartFailback. Err is empty if the guest now runs on its home node.
 type WentHome struct {
 	ID  ha.GuestID
 	Err string
@@ -86,23 +87,23 @@ func (Ended) event()    {}
 func (Ordered) event()  {}
 func (WentHome) event() {}
 
-// Timing holds the planner's own durations.
+// Timing holds the planner's durations.
 type Timing struct {
-	// Wait is the longest that a guest waits for those it is after.
+	// DependencyTimeout is the longest that a guest waits for the guests in its Policy.After.
 	Wait time.Duration
-	// Gather is the longest that a guest waits, after its takeover, for guests of
-	// a higher priority that the dead peer still owns.
+	// FailoverTimeout is the longest that a guest waits, after its own failover, for
+	// higher-priority guests that the failed peer still owns.
 	Gather time.Duration
-	// Turn is the longest that a guest waits for starts of a higher priority.
+	// PriorityTimeout is the longest that a guest waits for higher-priority guests to start.
 	Turn time.Duration
-	// Stable is how long a guest must run for its start to count as good.
+	// StableAfter is how long a guest must run for its start to count as successful.
 	Stable time.Duration
-	// HomeRetry is the first wait after a failed way home, and how long a guest
-	// must stay with its home for its next way there to be as quick again.
+	// FailbackRetry is the first delay after a failed failback. MaxFailbackDelay caps the growing
+	// delays, and is also how long a completed failback keeps lengthening the guest's next one.
 	HomeRetry, HomeMost time.Duration
 }
 
-// DefaultTiming is what production uses.
+// DefaultTiming returns the timing used in production.
 func DefaultTiming() Timing {
 	return Timing{
 		Wait: 2 * time.Minute, Gather: 2 * time.Second, Turn: 30 * time.Second, Stable: 10 * time.Second,

@@ -9,8 +9,7 @@ import (
 
 func homing(p *Policy) { p.Failback = WhenSynced }
 
-// TestDecisions plays short stories and compares every decision with the log
-// under testdata.
+// TestDecisions runs short scenarios and compares every decision with the golden logs in testdata.
 func TestDecisions(t *testing.T) {
 	for name, play := range map[string]func(b *bench){
 		"priority": func(b *bench) {
@@ -32,7 +31,7 @@ func TestDecisions(t *testing.T) {
 		"after-on-peer": func(b *bench) {
 			b.peers("db", nil)
 			b.peers("web", after("db"))
-			b.take("web") // handed over; the peer lives
+			b.take("web") // a switchover: the peer is up
 			b.run(2 * second)
 		},
 		"priority-of-the-waiting": func(b *bench) {

@@ -7,13 +7,13 @@ import (
 	"vmctl/ha"
 )
 
-// homeward sends one guest home when all is well.
+// planFailback starts the failback of one guest that has been healthy for long enough.
 func (p *Planner) homeward() {
 	list, _ := p.ranked(func(g *guest) bool { return p.isAway(g) || g.wellSince != 0 || g.noted.Word.ofHome() })
 	for _, g := range list {
 		if !p.isAway(g) {
 			g.wellSince = 0
-			if g.noted.Word.ofHome() && g.ID != p.home { // its user has changed the policy
+			if g.noted.Word.ofHome() && g.ID != p.home { // the user changed the policy
 				g.noted = Note{}
 			}
 			continue
@@ -44,13 +44,13 @@ func (p *Planner) homeward() {
 	}
 }
 
-// isAway says whether the guest runs here and its policy wants it elsewhere. At
-// home nobody is away: that is why it cannot go to and fro.
+// wantsFailback reports whether the guest runs here and its policy wants it on the peer. That is
+// never true on the home node, so a guest cannot bounce between the nodes.
 func (p *Planner) isAway(g *guest) bool {
 	return g.phase == running && g.Running && g.Policy.Failback == WhenSynced && g.Home != "" && g.Home != p.self && g.Home == p.peer.Name
 }
 
-// notFit says what keeps a guest from going home, "" if nothing.
+// failbackBlocker returns what prevents a guest's failback, or "" if nothing does.
 func (p *Planner) notFit(g *guest) string {
 	switch {
 	case !p.peer.Up:
@@ -69,8 +69,9 @@ func (p *Planner) notFit(g *guest) string {
 	return ""
 }
 
-// settleTime doubles with every way home that the guest took within the last
-// HomeMost: a home that fails again and again gets its guest less and less often.
+// failbackDelay returns how long the guest must be healthy before it fails back. The delay doubles
+// for every failback within the last MaxFailbackDelay, so that a flapping home node gets its guest
+// back less and less often.
 func (p *Planner) settleTime(g *guest) time.Duration {
 	settle := g.Policy.Settle
 	for _, at := range g.returns {
@@ -109,5 +110,5 @@ func (p *Planner) wentHome(e WentHome) {
 	p.note(g, HomeFailed, fmt.Sprintf("%s could not be handed over to its home node %s; next try in %v or later: %s", g.Name, g.Home, wait, e.Err))
 }
 
-// maxReturns is how many ways home are remembered.
+// maxFailbackHistory is how many failbacks are remembered per guest.
 const maxReturns = 16

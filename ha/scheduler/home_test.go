@@ -2,7 +2,7 @@ package scheduler
 
 import "testing"
 
-// TestNeverMeansNever: a guest that its user lets stay is no longer said to move home.
+// Changing a guest's failback policy to never removes the pending failback from its state.
 func TestNeverMeansNever(t *testing.T) {
 	b := newBench(t)
 	b.peers("web", homing)

@@ -6,14 +6,14 @@ import (
 	"vmctl/ha"
 )
 
-// ranks are the guests' priorities; one that others wait for has theirs if that
-// is higher, for it starts before them anyway.
+// ranks returns each guest's effective priority. A guest inherits the priority of a guest that
+// depends on it, if that is higher, because it must start first anyway.
 func (p *Planner) ranks() map[ha.GuestID]int {
 	ranks := map[ha.GuestID]int{}
 	for _, g := range p.guests {
 		ranks[g.ID] = g.Policy.Priority
 	}
-	for range p.guests { // the longest chain
+	for range p.guests { // enough passes for the longest chain
 		changed := false
 		for _, g := range p.guests {
 			for _, name := range g.Policy.After {
@@ -54,8 +54,8 @@ func (p *Planner) ranked(match func(*guest) bool) (list []*guest, ranks map[ha.G
 	return list, ranks
 }
 
-// reaches says whether from waits for to, itself or through others. Cycles are
-// refused when a spec is set, but two nodes may each set half of one.
+// dependsOn reports whether from waits for to, directly or indirectly. Cycles are refused when a
+// spec is set, but each of the two nodes may set half of one.
 func (p *Planner) reaches(from, to *guest) bool {
 	seen := map[*guest]bool{}
 	var look func(*guest) bool

@@ -8,29 +8,30 @@ import (
 	"vmctl/ha"
 )
 
-// Planner decides for the guests of one node. Not safe for concurrent use.
+// Planner schedules the starts and failbacks of one node's guests. It is not safe for concurrent
+// use.
 type Planner struct {
 	self   string
 	timing Timing
 	now    ha.Time
-	guests []*guest // sorted by id
+	guests []*guest // sorted by ID
 	peer   Peer
 	health Health
 
-	home    ha.GuestID // on its way home; "": none
-	homeNot ha.Time    // no way home before
-	homeBad int        // failed ones in a row
+	home    ha.GuestID // the guest that is failing back, or ""
+	homeNot ha.Time    // no failback starts before this
+	homeBad int        // consecutive failed failbacks
 
 	out []Action
 }
 
-// phase is where a guest of this node stands on its way to running.
+// phase is a guest's progress towards running on this node.
 type phase int
 
 const (
-	idle     phase = iota // not ours, or not wanted
-	waiting               // for others
-	starting              // a Start is out
+	idle     phase = iota // not owned, or not wanted running
+	waiting               // waiting for other guests
+	starting              // a Start is outstanding
 	running
 	backOff // between two attempts
 	gaveUp
@@ -40,28 +41,28 @@ const (
 type guest struct {
 	Guest
 	phase   phase
-	since   ha.Time // of waiting, or of running
-	until   ha.Time // of the back-off
-	failed  int     // attempts in a row
-	fell    string  // why it is not resumed any more; this epoch's
+	since   ha.Time // when waiting or running began
+	until   ha.Time // when the back-off ends
+	failed  int     // consecutive failed attempts
+	fell    string  // why the resume failed in this epoch
 	out     bool    // a Start of this epoch is unanswered
-	moved   bool    // the peer lived when it was taken over: it was handed over
-	ordered bool    // no waiting: by the user, or another attempt
-	user    bool    // the start is the user's, who hears how it ends
-	counts  bool    // the way to running is a recovery, not the user's start
+	moved   bool    // the peer was up at the takeover, so it was a switchover
+	ordered bool    // start without waiting: a user's start or a retry
+	user    bool    // the user asked for this start and is told its result
+	counts  bool    // this start is a recovery, not a user's start
 
-	wellSince ha.Time // 0: not fit to go home
+	wellSince ha.Time // 0 while a failback is blocked
 	returns   []ha.Time
 	noted     Note
 	alarm     Word
 	alarmText string
 }
 
-// New returns a planner for a node that knows of no guest yet.
+// New returns a planner for the node self, with no guests yet.
 func New(self string, t Timing) *Planner { return &Planner{self: self, timing: t} }
 
-// Step handles one event that happened at now and returns what to do about it.
-// A clock that goes back stands still here.
+// Step handles one event that happened at local time now and returns the actions to execute. If the
+// clock goes back, the planner's time stands still.
 func (p *Planner) Step(now ha.Time, ev Event) []Action {
 	p.now = max(p.now, now)
 	p.out = nil
@@ -85,7 +86,7 @@ func (p *Planner) handle(ev Event) {
 	case Ended:
 		if g := p.find(e.ID); g != nil {
 			g.out = false
-			if g.phase == running || g.phase == starting { // in place
+			if g.phase == running || g.phase == starting { // restart in place
 				g.phase, g.since, g.ordered = waiting, p.now, true
 			}
 		}
@@ -98,7 +99,8 @@ func (p *Planner) handle(ev Event) {
 	}
 }
 
-// told takes over the facts of a guest and what follows from them alone.
+// updateGuest records a guest's state and applies the transitions that follow from that state
+// alone.
 func (p *Planner) told(e Guest) {
 	g := p.find(e.ID)
 	if g == nil {
@@ -124,7 +126,7 @@ func (p *Planner) told(e Guest) {
 		g.phase, g.since = running, p.now
 		g.ordered, g.user, g.wellSince = false, false, 0
 	case e.Running || g.phase != idle:
-	case g.out: // stopped and wanted again before it was up
+	case g.out: // stopped and wanted again before the start finished
 		g.phase, g.since = starting, p.now
 	case e.GaveUp != "" && !g.ordered && !e.Taking:
 		g.phase = gaveUp
@@ -134,7 +136,7 @@ func (p *Planner) told(e Guest) {
 	}
 }
 
-// rest forgets everything about starts: there is nothing to start.
+// resetToIdle clears a guest's start state, because there is nothing to start.
 func (p *Planner) rest(g *guest) {
 	p.calm(g)
 	if g.GaveUp != "" && g.Mine && !g.Looking {
@@ -154,7 +156,7 @@ func (p *Planner) gone(id ha.GuestID) {
 	}
 }
 
-// order is the user's word.
+// onUserStart handles a user's request to start a guest.
 func (p *Planner) order(g *guest) {
 	p.calm(g)
 	if g.GaveUp != "" {
@@ -171,7 +173,7 @@ func (p *Planner) order(g *guest) {
 	}
 }
 
-// settle draws the conclusions of the event for every guest.
+// reconcile applies timeouts after an event, then starts guests and failbacks that are due.
 func (p *Planner) settle() {
 	for _, g := range p.guests {
 		switch {
@@ -188,7 +190,7 @@ func (p *Planner) settle() {
 	p.homeward()
 }
 
-// Next is when a Tick is needed at the latest, 0 if never.
+// Next returns the latest time for the next Tick, or 0 if none is needed.
 func (p *Planner) Next() (next ha.Time) {
 	sooner := func(at ha.Time) {
 		if at > p.now && (next == 0 || at < next) {
@@ -233,7 +235,7 @@ func (p *Planner) named(name string) *guest {
 
 func (p *Planner) do(a Action) { p.out = append(p.out, a) }
 
-// note says something once.
+// note emits a Note unless it repeats the guest's previous one.
 func (p *Planner) note(g *guest, word Word, text string) {
 	n := Note{ID: g.ID, Word: word, Text: text}
 	if g.noted == n {

@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// How says how a guest is started after its owner failed.
+// StartMethod is how a guest is started after its owner has failed.
 type How string
 
-// Values of Policy.Action; a Start has one of the first two.
+// Values of Policy.Action. A Start uses only Resume or Restart.
 const (
-	Resume  How = "resume"  // from the last checkpoint, by a cold boot where there is none
-	Restart How = "restart" // a cold boot from the newest consistent disks
-	Leave   How = "leave"   // this node owns it, an alarm is raised, and the user decides
+	Resume  How = "resume"  // resume from the last checkpoint, or cold-boot if there is none
+	Restart How = "restart" // cold-boot from the newest consistent disks
+	Leave   How = "leave"   // take ownership, raise an alarm and let the user decide
 )
 
-// Failback says when a guest that was taken over goes back to its home.
+// Failback selects when a guest returns to its home node after a failover.
 type Failback string
 
 // Values of Policy.Failback.
@@ -25,22 +25,22 @@ const (
 	WhenSynced Failback = "when-synced"
 )
 
-// Policy is what the user asked for. Names of guests are those of the cluster.
+// Policy is a guest's recovery policy, as the user set it. Guest names are cluster-wide.
 type Policy struct {
 	Action   How
 	Priority int      // higher starts first
-	After    []string // starts when these run, here or on the peer
-	Attempts int      // starts that may fail in a row before it is given up
+	After    []string // guests that must run first, on either node
+	Attempts int      // consecutive failed starts before giving up
 	Backoff  time.Duration
 	Failback Failback
-	Settle   time.Duration // how long all must be well before it goes home
+	Settle   time.Duration // how long everything must be healthy before a failback
 }
 
-// maxBackoff bounds any wait between two attempts.
+// maxBackoff is the longest delay between two start attempts.
 const maxBackoff = 10 * time.Minute
 
-// CheckOrder says why name cannot wait for after, given for whom every guest of
-// the cluster waits now; "" if it can.
+// CheckOrder returns why the guest name cannot start after the guests in after, or "" if it can.
+// known maps every guest in the cluster to its current dependencies.
 func CheckOrder(name string, after []string, known map[string][]string) string {
 	for _, other := range after {
 		if _, ok := known[other]; !ok {
@@ -54,7 +54,7 @@ func CheckOrder(name string, after []string, known map[string][]string) string {
 	return ""
 }
 
-// pathTo is a way from one guest along those that it waits for to another.
+// pathTo returns a chain of dependencies from one guest to another, or nil if there is none.
 func pathTo(from, to string, after map[string][]string, seen map[string]bool) []string {
 	if from == to {
 		return []string{to}

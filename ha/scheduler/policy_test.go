@@ -14,7 +14,7 @@ func TestOrderRefusesCyclesAndUnknownNames(t *testing.T) {
 	}{
 		{"web", []string{"db", "app"}, ""},
 		{"new", []string{"web"}, ""},
-		{"new", []string{"old"}, ""}, // a cycle of others is not this one's fault
+		{"new", []string{"old"}, ""}, // a cycle among other guests is ignored
 		{"web", nil, ""},
 		{"db", []string{"web"}, `recovery after "web": they would wait for each other (db after web after app after cache after db)`},
 		{"db", []string{"cache"}, `recovery after "cache": they would wait for each other (db after cache after db)`},

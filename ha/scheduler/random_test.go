@@ -10,13 +10,13 @@ import (
 	"vmctl/ha"
 )
 
-// TestInvariants feeds random but possible events and checks every action
-// against what doc.go promises; in the end the troubles stop, and every guest
-// that shall run does, or has an alarm.
+// TestInvariants feeds the planner random but plausible events and checks every action against the
+// invariants in doc.go. After the faults end, every guest that should run must be running or have
+// an alarm.
 func TestInvariants(t *testing.T) {
 	seeds := uint64(1000)
 	switch {
-	case underRace: // a planner has no goroutine; make sim lives all of them
+	case underRace: // a planner has no goroutines; make sim runs all seeds
 		seeds = 50
 	case testing.Short():
 		seeds = 300
@@ -29,7 +29,7 @@ func TestInvariants(t *testing.T) {
 	}
 }
 
-// live lets one seed's things happen, until something is wrong.
+// runSeed runs the events of one seed until the first violation.
 func live(seed uint64, loud bool) (wrong string, story *strings.Builder) {
 	w := newWorld(seed, loud)
 	for range 200 {
@@ -41,19 +41,19 @@ func live(seed uint64, loud bool) (wrong string, story *strings.Builder) {
 	return w.wrong, &w.story
 }
 
-// world is a node's view with a caller that answers every Start sooner or later.
+// world simulates one node, with a caller that eventually answers every Start.
 type world struct {
 	rand    *rand.Rand
 	now     ha.Time
 	planner *Planner
 	peer    Peer
 	guests  []*Guest
-	out     map[ha.GuestID]*Start // unanswered
-	resumed map[ha.GuestID]uint64 // epoch of the last try to resume
+	out     map[ha.GuestID]*Start // unanswered starts
+	resumed map[ha.GuestID]uint64 // epoch of the last resume attempt
 	ordered map[ha.GuestID]bool
-	moved   map[ha.GuestID]bool // the peer lived when it came
+	moved   map[ha.GuestID]bool // the peer was up at the takeover
 	home    ha.GuestID
-	loud    bool // the story is wanted
+	loud    bool // record a trace
 	story   strings.Builder
 	wrong   string
 }
@@ -72,7 +72,7 @@ func newWorld(seed uint64, loud bool) *world {
 			p.Action = []How{Resume, Resume, Restart, Leave}[w.rand.IntN(4)]
 			p.Priority = w.rand.IntN(3)
 			if w.rand.IntN(2) == 0 {
-				p.After = []string{names[w.rand.IntN(len(names))], "ghost"} // cycles too
+				p.After = []string{names[w.rand.IntN(len(names))], "ghost"} // may form cycles
 			}
 			if w.rand.IntN(2) == 0 {
 				p.Failback = WhenSynced
@@ -151,7 +151,7 @@ func (w *world) checkStart(a Start) string {
 	return ""
 }
 
-// act lets one thing happen.
+// act performs one random event.
 func (w *world) act() {
 	w.now += ha.Time(w.rand.Int64N(int64(20 * time.Second)))
 	g := w.guests[w.rand.IntN(len(w.guests))]
@@ -187,7 +187,7 @@ func (w *world) act() {
 	w.feed(Tick{})
 }
 
-// answer tells what became of a start.
+// answer reports the result of an outstanding Start.
 func (w *world) answer(g *Guest, well bool) {
 	s := w.out[g.ID]
 	if s == nil || s.Epoch != g.Epoch || !g.Mine {
@@ -207,7 +207,7 @@ func (w *world) answer(g *Guest, well bool) {
 	w.feed(*g)
 }
 
-// move changes the owner, as a takeover or a yield does.
+// changeOwner changes a guest's owner, as a takeover or a yield does.
 func (w *world) move(g *Guest, mine bool) {
 	g.Epoch++
 	g.Mine, g.Taking, g.Resumable, g.Running, g.Synced, g.GaveUp = mine, mine, mine && w.rand.IntN(3) > 0, false, false, ""
@@ -220,7 +220,7 @@ func (w *world) move(g *Guest, mine bool) {
 	}
 }
 
-// end is a crash of a running guest.
+// crash crashes a running guest.
 func (w *world) end(g *Guest) {
 	if !g.Running {
 		return
@@ -234,7 +234,7 @@ func (w *world) end(g *Guest) {
 	}
 }
 
-// heal ends all trouble: every guest comes here and every start succeeds.
+// heal ends all faults: this node takes over every guest, and every start succeeds.
 func (w *world) heal() {
 	for _, g := range w.guests {
 		if !g.Mine {

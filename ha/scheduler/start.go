@@ -8,8 +8,8 @@ import (
 	"vmctl/ha"
 )
 
-// startThose lets every guest start whose turn it is. A start that is allowed
-// changes what the others wait for, so the highest priority goes first.
+// startReady starts every waiting guest that no longer needs to wait. Each start changes what the
+// others wait for, so the highest priority goes first.
 func (p *Planner) startThose() {
 	list, ranks := p.ranked(func(g *guest) bool { return g.phase == waiting })
 	for _, g := range list {
@@ -37,9 +37,9 @@ func (p *Planner) start(g *guest) {
 	p.do(s)
 }
 
-// how says how the guest is started now. The policy's action is for failures:
-// what was handed over goes on, and so does what the user starts although its
-// policy would have left it.
+// startMethod returns how to start the guest now. The policy's action applies only to failures: a
+// guest that was switched over resumes, and so does a guest with the policy Leave that the user
+// starts.
 func (p *Planner) how(g *guest) How {
 	if g.Taking && g.Resumable && g.fell == "" && (g.moved || g.Policy.Action != Restart) {
 		return Resume
@@ -69,8 +69,8 @@ func (p *Planner) reason(g *guest) string {
 	return "it was taken over"
 }
 
-// startFailed counts a failed attempt. A failed resume is followed by a boot at
-// once, which is the first attempt.
+// startFailed counts a failed attempt. A failed resume is followed immediately by a cold boot,
+// which counts as the first attempt.
 func (p *Planner) startFailed(e Failed) {
 	g := p.find(e.ID)
 	if g == nil {
@@ -97,14 +97,14 @@ func (p *Planner) startFailed(e Failed) {
 	}
 	wait := p.backOffFor(g)
 	g.phase, g.until = backOff, p.now+ha.Time(wait)
-	if g.user { // who hears of it; the next attempts are nobody's
+	if g.user { // the user is told of this failure; later attempts are automatic
 		g.user = false
 		return
 	}
 	p.note(g, BacksOff, fmt.Sprintf("%s failed to start (attempt %d of %d); next attempt in %v: %s", g.Name, g.failed, g.Policy.Attempts, wait, e.Reason))
 }
 
-// backOffFor doubles with every failed attempt.
+// backOffFor returns the delay before the next attempt, which doubles with every failure.
 func (p *Planner) backOffFor(g *guest) time.Duration {
 	wait := g.Policy.Backoff
 	for i := 1; i < g.failed && wait < maxBackoff; i++ {
@@ -113,7 +113,7 @@ func (p *Planner) backOffFor(g *guest) time.Duration {
 	return min(wait, maxBackoff)
 }
 
-// waitsFor says what the guest waits for, "" if it may start.
+// waitReason returns what the guest is waiting for, or "" if it may start.
 func (p *Planner) waitsFor(g *guest, ranks map[ha.GuestID]int) string {
 	waited := time.Duration(p.now - g.since)
 	var missing []string
@@ -141,7 +141,7 @@ func (p *Planner) waitsFor(g *guest, ranks map[ha.GuestID]int) string {
 	return ""
 }
 
-// isUp says whether a guest runs, here or on the peer.
+// isUp reports whether a guest is running on either node.
 func (p *Planner) isUp(g *guest) bool {
 	if g.Mine {
 		return g.Running
@@ -157,13 +157,13 @@ func (p *Planner) isUp(g *guest) bool {
 	return false
 }
 
-// isHopeless says whether waiting for a guest makes no sense: it failed for
-// good, was left, or nobody wants it to run.
+// willNotStart reports whether waiting for a guest is pointless: it should not run, the planner
+// gave up on it, or its policy leaves it stopped.
 func (p *Planner) isHopeless(g *guest) bool {
 	return !g.Run || g.phase == gaveUp || g.phase == left
 }
 
-// isComing says whether this node is about to take the guest over.
+// isFailoverPending reports whether this node is about to take the guest over.
 func (p *Planner) isComing(g *guest) bool {
 	return !g.Mine && g.Run && g.Covered && !p.peer.Up && g.Policy.Action != Leave
 }

@@ -2,14 +2,14 @@ package scheduler
 
 import "vmctl/ha"
 
-// State is where a guest stands, for people: Phase is one of the words below,
-// Text says why.
+// State is a guest's recovery state, for display. Phase is one of the Phase constants, and Text
+// gives the reason.
 type State struct {
 	Phase string
 	Text  string
 }
 
-// Phases. A guest of another node, or one that nobody wants to run, is idle.
+// Values of State.Phase. A guest is idle if another node owns it or if it should not run.
 const (
 	PhaseIdle     = "idle"
 	PhaseWaiting  = "waiting"
@@ -20,7 +20,7 @@ const (
 	PhaseLeft     = "left"
 )
 
-// State says where a guest stands now.
+// State returns a guest's current recovery state.
 func (p *Planner) State(id ha.GuestID) State {
 	g := p.find(id)
 	if g == nil {
@@ -37,5 +37,5 @@ func (p *Planner) State(id ha.GuestID) State {
 	return s
 }
 
-// ofHome says whether a word is about a way home that is still ahead.
+// isPendingFailback reports whether the kind describes a failback that has not completed yet.
 func (w Word) ofHome() bool { return w == HomeWaits || w == HomeGoes || w == HomeFailed }

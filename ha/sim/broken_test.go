@@ -9,10 +9,9 @@ import (
 	"vmctl/ha"
 )
 
-// TestBrokenWorlds breaks what the protocol and the engine rest on, one thing at
-// a time: each must show, or the checks see nothing. Some are what the product
-// does not claim to survive (ha/DESIGN.md, Known limits): there, too, this is
-// how we know.
+// TestBrokenWorlds violates one assumption of the protocol or the engine at a time, and requires
+// the checks to detect it. Some cases are failures that the product does not claim to survive
+// ("Known limits" in ha/DESIGN.md), and this test confirms those limits.
 func TestBrokenWorlds(t *testing.T) {
 	const twice, lost = " and on node-", "was acknowledged"
 	for name, c := range map[string]struct {

@@ -2,7 +2,7 @@ package sim
 
 import "vmctl/ha"
 
-// check looks at the world after every event: no guest executes twice.
+// check runs after every event and checks that no guest runs on both nodes.
 func (w *world) check() {
 	a, b := w.hosts[0], w.hosts[1]
 	for i := range w.guests {
@@ -17,7 +17,8 @@ func (v *volume) twice(h, other *host) {
 		h.id, h.machine[v.index].epoch, other.id, other.machine[v.index].epoch)
 }
 
-// executing checks what must hold when an execution begins or is prolonged.
+// checkExecution checks the invariants that must hold whenever a guest starts running or its lease
+// is extended.
 func (v *volume) executing(h *host, epoch uint64) {
 	if other := v.w.hosts[1-h.index]; other.executes(v.index) {
 		v.twice(h, other)
@@ -31,8 +32,8 @@ func (v *volume) executing(h *host, epoch uint64) {
 	}
 }
 
-// checkTakeOver: at an automatic takeover or a handover nothing acknowledged is
-// lost, and the replica counted.
+// checkTakeOver checks that an automatic failover or a switchover loses no acknowledged write and
+// does not use an outdated replica.
 func (v *volume) checkTakeOver(h *host, epoch uint64) {
 	r, e := &v.replica[h.index], &v.engine
 	switch {
@@ -50,9 +51,9 @@ func (v *volume) checkRestart(h *host, epoch uint64) {
 	}
 }
 
-// checkResume: only a complete checkpoint is resumed, its memory with its
-// disks, none older than the owner was told of or than what others have heard, and none of
-// an earlier boot.
+// checkResume checks the checkpoint that a guest resumes from. It must be complete, its memory must
+// match the disks, and it must belong to the guest's current boot. It must not be older than the
+// last checkpoint acknowledged to the owner, or than the output that clients have seen.
 func (v *volume) checkResume(h *host, epoch uint64, c checkpoint) {
 	r := &v.replica[h.index]
 	switch {
@@ -70,7 +71,7 @@ func (v *volume) checkResume(h *host, epoch uint64, c checkpoint) {
 	}
 }
 
-// honest checks that a message says nothing that is not stored.
+// checkDurable checks that a message reports only state that its sender has stored.
 func (h *host) honest(m ha.Message) {
 	lenient := h.w.opt.Prepare != nil
 	switch m := m.(type) {

@@ -6,31 +6,31 @@ import (
 	"vmctl/ha"
 )
 
-// checkpoint is memory and disks of one instant of a guest.
+// checkpoint is a guest's memory and disks at one instant.
 type checkpoint struct {
 	epoch, number uint64
-	ram, disk     uint64 // the newest write that each of them has
-	boot          uint64 // of the guest
+	ram, disk     uint64 // the newest write that each contains
+	boot          uint64 // the guest boot that it belongs to
 	complete      bool
 }
 
-// replica is what a host has of a guest: its images and, on the standby, the
-// last checkpoint and the way back to it.
+// replica is a host's copy of a guest: its disk images and, on the standby, the last checkpoint and
+// the means to roll back to it.
 type replica struct {
 	version  uint64     // the newest write in the images
-	epoch    uint64     // of the owner that feeds them
-	complete bool       // the images are whole
-	last     checkpoint // the last one committed
-	memory   bool       // its memory is there: it does not outlive a boot of the host
-	followed int64      // when the owner's writes could come in last
-	whole    bool       // the host lost power when that was over, and all of them durable
+	epoch    uint64     // the epoch of the owner that replicates to it
+	complete bool       // the images are consistent
+	last     checkpoint // the last committed checkpoint
+	memory   bool       // the checkpoint's memory exists; a host reboot loses it
+	followed int64      // when the owner's writes could last arrive
+	whole    bool       // all writes were durable when the host lost power
 }
 
-// resting is how long a replica waits for a silent owner before it makes durable what
-// it has, and keeps that so it is known after a boot.
+// flushDelay is how long a replica waits for an unreachable owner before it flushes its writes, and
+// records that fact for after a reboot.
 const resting = 6 * time.Second
 
-// follow notes that the standby hears the owner's writes.
+// noteReplication records that the owner's writes can currently reach the standby.
 func (v *volume) follow() {
 	if h := v.live(); h != nil && v.engine.attached {
 		if peer := v.w.hosts[1-h.index]; peer.running() && v.w.linked(h, peer) {
@@ -39,14 +39,14 @@ func (v *volume) follow() {
 	}
 }
 
-// powerOff takes the replica's memory, and perhaps its newest writes.
+// powerOff discards the replica's memory, and possibly its newest writes.
 func (r *replica) powerOff(now int64) {
 	r.whole = r.complete && (r.whole && !r.memory || now-r.followed > int64(resting))
 	r.memory = false
 }
 
-// protect makes a checkpoint now and then, and one when the standby has lost
-// its memory.
+// sendCheckpoint captures a checkpoint and sends it to the standby. It is called periodically, and
+// when the standby has lost the previous checkpoint's memory.
 func (v *volume) protect() {
 	w, e := v.w, &v.engine
 	h := v.live()
@@ -67,7 +67,7 @@ func (v *volume) protect() {
 	}
 	id, life, copyOf := v.id, h.life, &v.replica[peer.index]
 	if w.opt.Broken.TornCheckpoint {
-		copyOf.last, copyOf.memory = c, true // before its memory is there
+		copyOf.last, copyOf.memory = c, true // before its memory has arrived
 	}
 	w.after(w.between(2*time.Millisecond, 150*time.Millisecond), func() {
 		if v.id != id {
@@ -82,7 +82,8 @@ func (v *volume) protect() {
 	})
 }
 
-// capture takes a checkpoint of the running guest. Its number is stored first.
+// capture takes a checkpoint of the running guest. The checkpoint's number is stored before it is
+// used.
 func (v *volume) capture(h *host) (checkpoint, bool) {
 	if h.broken > 0 || h.full > 0 {
 		return checkpoint{}, false
@@ -101,8 +102,8 @@ func (v *volume) capture(h *host) (checkpoint, bool) {
 	return c, true
 }
 
-// commit is the standby's: all of it came, the disks have reached its marker,
-// and it is durable.
+// commit commits a checkpoint on the standby and reports whether it succeeded. The checkpoint must
+// have arrived in full, the disks must have reached its marker, and the store must work.
 func (v *volume) commit(peer *host, c checkpoint) bool {
 	r := &v.replica[peer.index]
 	if !peer.running() || peer.broken > 0 || peer.full > 0 || !v.follows(peer, c.epoch) {
@@ -118,15 +119,15 @@ func (v *volume) commit(peer *host, c checkpoint) bool {
 	return true
 }
 
-// candidate tells the standby's core what could be resumed.
+// reportCandidate tells the standby's core what it could resume from.
 func (v *volume) candidate(h *host) {
 	r := v.replica[h.index]
 	h.soon(ha.CandidateState{Guest: v.id, Ready: r.complete && (r.memory || r.whole), Epoch: r.epoch, Sequence: r.last.number}, 5*time.Millisecond)
 }
 
-// restore makes the replica of a host the guest, at a takeover: a resumed guest
-// goes back to the checkpoint, with its disks; a restarted one keeps the newest
-// write. It says whether the guest goes on with its memory.
+// restore promotes a host's replica at a takeover, and reports whether the guest resumes with its
+// memory. A resumed guest's disks roll back to the checkpoint. A restarted guest keeps the newest
+// write.
 func (v *volume) restore(h *host, epoch uint64, level ha.Level) (machine, bool) {
 	r := &v.replica[h.index]
 	c := r.last

@@ -6,16 +6,16 @@ import (
 	"vmctl/ha"
 )
 
-// local is what the host's clock shows. It goes on while the host is suspended.
+// local returns the time on the host's clock, which keeps running while the host is suspended.
 func (h *host) local() ha.Time { return h.localAt(h.w.now) }
 
 func (h *host) localAt(t int64) ha.Time {
 	return ha.Time(h.offset + t + t/1_000_000*h.ppm)
 }
 
-// reading is what the agent believes the time to be. Events are handled by
-// other threads than those that took their time: a reading may be older than
-// the one before it, by less than a tick, which is what the window's q is for.
+// readClock returns the time as the agent sees it. An event is timestamped on one thread and
+// handled on another, so a reading may be older than the previous one by less than a tick. The
+// window's term q allows for that.
 func (h *host) reading() ha.Time {
 	now := h.local()
 	if h.stale > 0 {
@@ -24,15 +24,15 @@ func (h *host) reading() ha.Time {
 	return now
 }
 
-// setRate changes how fast the clock goes, without a jump.
+// setRate changes the clock's drift without making the clock jump.
 func (h *host) setRate(ppm int64) {
 	before := h.local()
 	h.ppm = ppm
 	h.offset += int64(before - h.local())
 }
 
-// drawRate is a rate within the protocol's bound; the extremes are the
-// interesting ones.
+// drawRate returns a random drift within the protocol's bound. It favours the extremes, which are
+// the interesting cases.
 func (w *world) drawRate() int64 {
 	most := w.timing.DriftPPM
 	if w.chance(0.5) {
@@ -41,9 +41,8 @@ func (w *world) drawRate() int64 {
 	return w.rng.Int64N(2*most+1) - most
 }
 
-// drawTiming varies the protocol's durations, above all the drift, so that
-// every term of the window is seen to matter. Half of the runs have
-// production's values.
+// drawTiming returns random protocol durations, varying above all the drift, so that every term of
+// the window matters. Half of the runs use the production values.
 func (w *world) drawTiming() ha.Timing {
 	t := ha.DefaultTiming()
 	switch w.rng.IntN(8) {

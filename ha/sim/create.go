@@ -7,19 +7,19 @@ import (
 	"vmctl/ha"
 )
 
-// attempt is an order to create a guest. Each has an id of its own, as in the
-// product: of one without a good answer nobody knows whether it stands.
+// createAttempt is one request to create a guest. As in the product, each attempt uses a new guest
+// ID, because an attempt that was not confirmed may or may not have taken effect.
 type attempt struct {
 	v    *volume
 	id   ha.GuestID
-	over bool // answered, or given up
+	over bool // answered or abandoned
 }
 
-// answerWithin is how long a user waits for the answer to an order to create.
+// createTimeout is how long a user waits for the answer to a create request.
 const answerWithin = 500 * time.Millisecond
 
-// create is a user who makes a guest on some node that runs, until one says it
-// is there.
+// create simulates a user who tries to create a guest on a random running node until an attempt is
+// confirmed.
 func (w *world) create(v *volume) {
 	h := w.hosts[w.rng.IntN(nodes)]
 	again := func() { w.create(v) }
@@ -42,17 +42,17 @@ func (w *world) create(v *volume) {
 	})
 }
 
-// rename gives a guest to be made an id that no other had.
+// assignNewID gives a guest that is yet to be created an unused ID.
 func (v *volume) rename() {
 	v.names++
 	v.id = ha.GuestID(fmt.Sprintf("g%d.%d", v.index, v.names))
 }
 
-// created is a core's answer to an attempt.
+// onCreateReply handles a core's reply to create attempt n.
 func (w *world) created(h *host, n int, r ha.Reply) {
 	a := &w.attempts[n]
 	switch {
-	case a.over: // nobody waits for it any more
+	case a.over: // the user is no longer waiting
 	case r.Code == ha.OK:
 		a.over = true
 		a.v.want, a.v.exists, a.v.silent, a.v.level = true, true, w.now, a.v.kind
@@ -61,8 +61,8 @@ func (w *world) created(h *host, n int, r ha.Reply) {
 	}
 }
 
-// giveUp leaves an attempt whose guest may be there now or later: an orphan,
-// which the user removes wherever one is seen.
+// abandonCreate abandons an attempt whose guest may exist now or appear later. The user removes
+// such an orphan wherever it shows up.
 func (w *world) giveUp(n int) {
 	w.stats.Orphans++
 	w.attempts[n].over = true
@@ -79,7 +79,7 @@ func (w *world) giveUp(n int) {
 	})
 }
 
-// orphan says where a guest is left of which nobody said that it is there.
+// findOrphan describes a remaining guest whose creation was never confirmed, or returns "".
 func (w *world) orphan() string {
 	for _, id := range w.orphans {
 		for _, h := range w.hosts[:nodes] {

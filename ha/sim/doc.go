@@ -1,22 +1,21 @@
-// Package sim drives two production ha.Cores and the witnesses through seeded
-// schedules of faults and checks, at every change, that no guest ever executes
-// twice and no acknowledged write is lost.
+// Package sim is a deterministic fault simulator for the lease protocol. It drives two production
+// ha.Cores and the witnesses through seeded fault schedules, and checks after every event that no
+// guest runs twice and that no acknowledged write is lost.
 //
-// Everything around the cores is modelled: a clock per host that drifts and is
-// read late, a network that loses, delays, repeats and reorders messages and is
-// cut one way or both, stores that fail, are full or slow, agents that crash or
-// are paused, hosts that sleep or lose power, a guard per guest that enforces
-// the deadline and an agent that does if the guard is stopped, a fence device,
-// and a replication engine with writes and checkpoints.
+// Everything around the cores is modelled:
+//
+//   - a clock per host, which drifts and may be read late;
+//   - a network that drops, delays, duplicates and reorders messages, and is cut one way or both;
+//   - stores that fail, fill up or are slow;
+//   - agents that crash or are paused, and hosts that are suspended or lose power;
+//   - a guard per guest that enforces the lease deadline, with the agent as its fallback;
+//   - a fencing device;
+//   - a replication engine with writes and checkpoints;
+//   - agents of the release before configurable lease lengths, which neither send, receive nor
+//     store a length.
 //
 // A run is a pure function of its Options: the same seed gives the same run.
 //
-// # Older (files older*.go)
-//
-// This part has the simulator's agents speak as those of the version before leases had
-// a length: they neither say, hear nor store one.
-//
-// # Queue (files queue*.go)
-//
-// This part has what will happen in a simulated world, in its order.
+// A Scenario runs the same model from a script in testdata, without randomness and with the
+// production scheduler.
 package sim

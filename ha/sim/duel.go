@@ -2,9 +2,9 @@ package sim
 
 import "time"
 
-// duel cuts one node off for about the time after which the other claims its
-// guests, lets the two meet again while the claim is under way, and sometimes
-// restarts a voter in the middle.
+// drawRace returns faults that provoke a race around a failover. The basic race isolates one node
+// for about as long as the other needs to claim its guests, reconnects the two while the claim is
+// in flight, and sometimes restarts a voter in between.
 func (w *world) duel(at time.Duration) []Fault {
 	a := w.rng.IntN(nodes)
 	b, third := 1-a, nodes
@@ -42,8 +42,8 @@ func (w *world) duel(at time.Duration) []Fault {
 	return list
 }
 
-// restartDuel: the owner lives on the third voter's leases, which then restarts
-// and soon hears the owner no more.
+// restartRace lets the owner run on the witness's leases alone. The witness then restarts and loses
+// contact with the owner.
 func (w *world) restartDuel(at time.Duration, a, b, third int) []Fault {
 	window := w.timing.Window()
 	return []Fault{
@@ -53,9 +53,9 @@ func (w *world) restartDuel(at time.Duration, a, b, third int) []Fault {
 	}
 }
 
-// ghostDuel: the third voter hears the owner just when the claim comes and
-// refuses it; a copy of the claim stays in the network until the owner lives on
-// the other node's leases alone.
+// staleClaimRace lets the witness see the owner just as the claim arrives, so that it refuses the
+// claim. A duplicate of the claim stays in the network until the owner runs on the other node's
+// leases alone.
 func (w *world) ghostDuel(at time.Duration, a, b, third int) []Fault {
 	window := w.timing.Window()
 	meet := window + time.Duration(w.between(100*time.Millisecond, 500*time.Millisecond))
@@ -72,8 +72,8 @@ func (w *world) ghostDuel(at time.Duration, a, b, third int) []Fault {
 	return list
 }
 
-// twinDuel: the owner's agent restarts twice while acknowledgements are late, so
-// that two incarnations number their heartbeats alike; then it is cut off.
+// incarnationRace restarts the owner's agent twice while acknowledgements are delayed, so that two
+// incarnations use the same heartbeat numbers. It then isolates the owner.
 func (w *world) twinDuel(at time.Duration, a, b, third int) []Fault {
 	window := w.timing.Window()
 	second := at + time.Second + time.Duration(w.between(200*time.Millisecond, time.Second))

@@ -6,7 +6,7 @@ import (
 	"vmctl/ha"
 )
 
-// act executes one action that is not durable.
+// act executes one non-durable action.
 func (h *host) act(a ha.Action) {
 	w := h.w
 	if w.scripted != nil {
@@ -24,7 +24,7 @@ func (h *host) act(a ha.Action) {
 	case ha.Renew:
 		if v := w.volume(a.Guest); v != nil {
 			h.renew(v, a)
-		} else if a.Arm != 0 { // removed by its user, revived by a takeover
+		} else if a.Arm != 0 { // removed by the user, but revived by a failover
 			h.soon(ha.Armed{Guest: a.Guest, Arm: a.Arm}, 50*time.Millisecond)
 		}
 	case ha.TakeOver:
@@ -68,7 +68,7 @@ func (h *host) count(m ha.Message) {
 	}
 }
 
-// renew is the guard's part of Renew, and the start of a guest that should run.
+// renew passes a deadline to the guard, or starts a guest that should be running.
 func (h *host) renew(v *volume, a ha.Renew) {
 	w := h.w
 	if !w.calm && w.chance(0.01) {
@@ -80,7 +80,7 @@ func (h *host) renew(v *volume, a ha.Renew) {
 	case a.Deadline <= h.local():
 		return
 	case m.stopped > 0:
-		return // the guard hears nothing
+		return // a stopped guard receives nothing
 	case m.alive && m.epoch == a.Epoch:
 		if a.Deadline > m.deadline || m.deadline == ha.Forever || a.Arm != 0 {
 			if !h.executes(v.index) {
@@ -97,8 +97,8 @@ func (h *host) renew(v *volume, a ha.Renew) {
 	}
 }
 
-// takeOver resumes the guest from its last checkpoint, or boots it from its
-// disks if there is none.
+// takeOver resumes the guest from its last checkpoint, or boots it from its disks if there is no
+// checkpoint.
 func (h *host) takeOver(v *volume, a ha.TakeOver) {
 	w := h.w
 	w.stats.TakeOvers++
@@ -108,7 +108,7 @@ func (h *host) takeOver(v *volume, a ha.TakeOver) {
 	}
 	h.soon(ha.TakenOver{Guest: a.Guest, Epoch: a.Epoch}, 300*time.Millisecond)
 	if m := &h.machine[v.index]; m.alive && m.epoch == a.Epoch {
-		return // a new agent found it running
+		return // a restarted agent found the guest running
 	}
 	h.end(v)
 	m, resumed := v.takenOver(h, a)
@@ -125,7 +125,7 @@ func (h *host) takeOver(v *volume, a ha.TakeOver) {
 	v.executing(h, a.Epoch)
 }
 
-// soon feeds a local answer to this life of the agent.
+// deliverSoon delivers a local event after a random delay, unless the agent exits first.
 func (h *host) soon(ev ha.Event, within time.Duration) {
 	life := h.life
 	h.w.after(h.w.between(0, within), func() {

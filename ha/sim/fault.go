@@ -5,48 +5,49 @@ import (
 	"time"
 )
 
-// Kind is a kind of fault or of an operator's act.
+// Kind is a kind of fault or operator action.
 type Kind string
 
-// Kinds of faults. Where says which host or link, For how long.
+// Kinds of fault. Where, Other and For are the fields of Fault.
 const (
-	CutLink     Kind = "cut"      // both ways between hosts Where and Other
-	CutOneWay   Kind = "cut1"     // from Where to Other
-	Isolate     Kind = "isolate"  // host Where from everybody
-	CrashAgent  Kind = "crash"    // agent of Where; starts again after For
-	PowerOff    Kind = "power"    // host Where; starts again after For
-	PauseAgent  Kind = "pause"    // agent of Where is stopped and continued
-	Suspend     Kind = "suspend"  // host Where sleeps; its clock goes on
-	LaggyLink   Kind = "lag"      // from Where to Other: delays up to For
-	CopyLink    Kind = "copy"     // from Where to Other: everything twice, each delayed up to For
-	NoisyLink   Kind = "noise"    // from Where to Other: loses half, repeats half
-	FailStore   Kind = "store"    // of Where: fails now and then
-	FullStore   Kind = "full"     // of Where: no room, for the replica neither
-	SlowStore   Kind = "slow"     // of Where
-	StaleClock  Kind = "stale"    // the agent of Where reads the clock late, and not in order
-	ClockRate   Kind = "rate"     // the clock of Where goes at another rate, within the bound
-	StopGuard   Kind = "guard"    // the guard of guest Other on node Where is stopped and continued
-	KillQEMU    Kind = "qemu"     // of guest Other on node Where, or its guard, which is the same
-	DropWitness Kind = "none"     // node Where sets the mode none
-	AddWitness  Kind = "witness"  // node Where sets the mode witness, number Other
-	SetFence    Kind = "fence"    // node Where sets the mode fence
-	SetBias     Kind = "bias"     // node Where sets the mode bias
-	SetLease    Kind = "length"   // node Where sets how long leases last: For; 0: as long as usual
-	FailFence   Kind = "device"   // the fence device of node Where fails
-	LoseWitness Kind = "lost"     // the witness is off for the rest; another is added after For
+	CutLink     Kind = "cut"      // cut the link between hosts Where and Other, both ways
+	CutOneWay   Kind = "cut1"     // cut the link from Where to Other
+	Isolate     Kind = "isolate"  // cut all links of host Where
+	CrashAgent  Kind = "crash"    // crash the agent of Where; it restarts after For
+	PowerOff    Kind = "power"    // power off host Where; it boots after For
+	PauseAgent  Kind = "pause"    // stop the agent of Where, then continue it
+	Suspend     Kind = "suspend"  // suspend host Where; its clock keeps running
+	LaggyLink   Kind = "lag"      // delay messages from Where to Other by up to For
+	CopyLink    Kind = "copy"     // duplicate messages from Where to Other, delayed by up to For
+	NoisyLink   Kind = "noise"    // from Where to Other: drop half, duplicate half
+	FailStore   Kind = "store"    // the store of Where fails intermittently
+	FullStore   Kind = "full"     // the store of Where is full, for the replica too
+	SlowStore   Kind = "slow"     // the store of Where is slow
+	StaleClock  Kind = "stale"    // the agent of Where reads the clock late and out of order
+	ClockRate   Kind = "rate"     // the clock of Where changes its rate, within the bound
+	StopGuard   Kind = "guard"    // stop the guard of guest Other on node Where, then continue it
+	KillQEMU    Kind = "qemu"     // kill QEMU (or equivalently the guard) of guest Other on node Where
+	DropWitness Kind = "none"     // node Where sets mode none
+	AddWitness  Kind = "witness"  // node Where sets mode witness, with host Other
+	SetFence    Kind = "fence"    // node Where sets mode fence
+	SetBias     Kind = "bias"     // node Where sets mode bias
+	SetLease    Kind = "length"   // node Where sets the lease length to For; 0 is the default
+	FailFence   Kind = "device"   // the fencing device of node Where fails
+	LoseWitness Kind = "lost"     // the witness stays off; another is added after For
 	StopGuest   Kind = "stop"     // the user stops guest Other and starts it after For
-	Unprotect   Kind = "level"    // the user sets guest Other's level none and back after For
-	HandOver    Kind = "handover" // guest Other
-	Replace     Kind = "replace"  // guest Other is removed; a new one is made after For
-	Tempt       Kind = "tempt"    // an order to promote guest Other while its owner may be alive
-	PromoteOff  Kind = "promote"  // power off Where for the rest, promote on the other after For
+	Unprotect   Kind = "level"    // the user sets guest Other's level to none, and back after For
+	HandOver    Kind = "handover" // switch guest Other over to the peer
+	Replace     Kind = "replace"  // remove guest Other; create a new guest after For
+	Tempt       Kind = "tempt"    // promote guest Other while its owner may be alive
+	PromoteOff  Kind = "promote"  // Where stays off; promote its guests on the peer after For
 
-	// What the protocol does not claim to survive; for broken worlds.
-	LieStore  Kind = "lie"  // the store of Where loses its last writes when the power goes
-	ClockJump Kind = "jump" // the clock of Where goes forward by For at once
+	// Faults that the protocol does not claim to survive, for use with Options.Broken.
+	LieStore  Kind = "lie"  // the store of Where loses its last writes on power loss
+	ClockJump Kind = "jump" // the clock of Where jumps forward by For
 )
 
-// Fault is one act of a schedule.
+// Fault is one entry in a schedule. It begins at At and usually lasts For. Where is the index of a
+// host, and Other is the index of a second host or of a guest, depending on Kind.
 type Fault struct {
 	At    time.Duration
 	Kind  Kind
@@ -59,7 +60,7 @@ func (f Fault) String() string {
 	return fmt.Sprintf("%v %s %d %d for %v", f.At, f.Kind, f.Where, f.Other, f.For)
 }
 
-// begin starts a fault and plans its end. What has nothing to act on is left out.
+// inject starts a fault and schedules its end. A fault that has no target is skipped.
 func (w *world) begin(f Fault) {
 	w.logf("fault %v", f)
 	if !w.strike(f) {
@@ -109,8 +110,8 @@ func (w *world) strike(f Fault) bool {
 	return true
 }
 
-// strikeProcess never stops the guard and the agent of a host together, which
-// nothing but a watchdog survives; a broken world does.
+// applyProcessFault applies a fault to a host's processes. It never stops a host's guard and agent
+// together, which only a watchdog could survive, unless Broken.BothStopped is set.
 func (w *world) strikeProcess(f Fault, h *host, end func(func())) bool {
 	switch f.Kind {
 	case PowerOff:
@@ -141,7 +142,7 @@ func (w *world) strikeProcess(f Fault, h *host, end func(func())) bool {
 	return true
 }
 
-// strikeHost is about stores and clocks.
+// applyHostFault applies a fault to a host's store, clock or fencing device.
 func (w *world) strikeHost(f Fault, h *host, end func(func())) {
 	switch f.Kind {
 	case FailStore:

@@ -6,10 +6,9 @@ import (
 	"vmctl/ha"
 )
 
-// fence is the device that switches the other host off. It answers when it has
-// seen that the host is off, or that it cannot be switched; a device that fails
-// may have switched all the same. The host comes back some time later, perhaps
-// before the answer.
+// fence simulates the device that powers off the other host. The device answers once it has seen
+// that the host is off or cannot be powered off. A device that reports failure may have cut the
+// power anyway. The host boots again later, possibly before the answer arrives.
 func (h *host) fence(a ha.Fence) {
 	w := h.w
 	w.stats.Shots++

@@ -6,27 +6,27 @@ import (
 	"vmctl/ha"
 )
 
-// machine is a guest's QEMU under its guard on one host.
+// machine is a guest's QEMU process and its guard on one host.
 type machine struct {
 	alive    bool
 	epoch    uint64
 	deadline ha.Time
-	ram      uint64  // the newest write the guest's memory knows of
+	ram      uint64  // the newest write that the guest's memory reflects
 	boot     uint64  // which boot of the guest this is
-	stopped  int     // faults that stop the guard
+	stopped  int     // number of active faults that stop the guard
 	since    ha.Time // local time at which the guard was stopped
 }
 
-// starting is a guest that may be booted as soon as its replica is outdated.
+// pendingBoot is a guest that may boot as soon as its replica is marked outdated.
 type starting struct {
 	on       bool
 	epoch    uint64
 	deadline ha.Time
 }
 
-// executes says whether a vCPU of the guest may run on this host now. The guard
-// is given its full time D to stop it. A stopped guard stops nothing: then the
-// agent does, or nobody.
+// executes reports whether the guest's vCPUs may be running on this host now. The guard is assumed
+// to take its full stop time D. A stopped guard enforces nothing, which leaves only the agent to do
+// so.
 func (h *host) executes(g int) bool {
 	m := &h.machine[g]
 	if !m.alive || !h.power || h.suspended > 0 {
@@ -45,8 +45,8 @@ func (h *host) executes(g int) bool {
 	return h.w.opt.Broken.LateGuard && now <= h.woken+ha.Time(h.w.timing.Stop)
 }
 
-// secondHolder is the agent's own hold on QEMU: it kills a guest that its guard
-// does not freeze.
+// killUnguarded is the agent's fallback enforcement: it kills a guest whose lease has expired and
+// whose guard is stopped.
 func (h *host) secondHolder() {
 	if !h.running() {
 		return
@@ -61,8 +61,8 @@ func (h *host) secondHolder() {
 	}
 }
 
-// guardStopped says whether a guard of the host is stopped. If its agent is
-// stopped, too, nobody enforces a deadline: see ha/DESIGN.md, Known limits.
+// guardStopped reports whether any guard on the host is stopped. If the agent is stopped too,
+// nothing enforces the deadline; see "Known limits" in ha/DESIGN.md.
 func (h *host) guardStopped() bool {
 	for i := range h.machine {
 		if h.machine[i].stopped > 0 {
@@ -72,7 +72,7 @@ func (h *host) guardStopped() bool {
 	return false
 }
 
-// stopGuard stops the guard of a guest's machine for a while.
+// stopGuard stops a guest's guard for the duration of the fault.
 func (w *world) stopGuard(f Fault) bool {
 	h := w.hosts[f.Where]
 	m := &h.machine[f.Other]
@@ -93,7 +93,7 @@ func (w *world) stopGuard(f Fault) bool {
 	return true
 }
 
-// suspend lets a host sleep: nothing runs there, and its clock goes on.
+// suspend suspends a host. Nothing runs on it, but its clock keeps running.
 func (w *world) suspend(f Fault) bool {
 	h := w.hosts[f.Where]
 	if !h.power || (h.guardStopped() && !w.opt.Broken.BothStopped) {
@@ -110,8 +110,8 @@ func (w *world) suspend(f Fault) bool {
 	return true
 }
 
-// wake lets a host go on. The guard has the highest priority and an absolute
-// timer, so a guest whose lease ended meanwhile is frozen before it runs.
+// wake resumes a suspended host. The guard has the highest priority and an absolute timer, so a
+// guest whose lease has expired in the meantime is frozen before it can run.
 func (h *host) wake() {
 	h.suspended--
 	if h.suspended > 0 {
@@ -128,8 +128,8 @@ func (h *host) wake() {
 	h.drain()
 }
 
-// start boots a guest from its disks. Before it writes what the replica lacks,
-// the replica is durably outdated.
+// start begins to boot a guest from its disks. The replica must be durably marked outdated before
+// the guest writes anything that the replica lacks.
 func (v *volume) start(h *host, epoch uint64, deadline ha.Time) {
 	s := &v.starting[h.index]
 	again := s.on && s.epoch == epoch
@@ -143,7 +143,7 @@ func (v *volume) start(h *host, epoch uint64, deadline ha.Time) {
 	}
 }
 
-// booted is the instant at which a guest begins to run from its disks.
+// finishBoot lets a guest begin to run from its disks.
 func (v *volume) booted(h *host, detached bool) {
 	s := v.starting[h.index]
 	v.starting[h.index] = starting{}

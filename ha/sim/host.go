@@ -19,30 +19,30 @@ type host struct {
 	w         *world
 	index     int
 	id        ha.NodeID
-	offset    int64 // of the local clock
+	offset    int64 // offset of the local clock
 	ppm       int64 // drift of the local clock
-	stale     int   // faults that make the agent's readings of the clock late
+	stale     int   // active faults that make the agent's clock readings late
 	power     bool
-	held      bool // an operator keeps it off
+	held      bool // an operator keeps the host powered off
 	boots     int
 	suspended int
 	woken     ha.Time // local time of the last wake-up
 	agent     bool
 	paused    int
-	busy      bool   // a slow store holds the agent up
-	life      uint64 // of the agent process: changes at every start and end
+	busy      bool   // the agent is blocked on a slow store
+	life      uint64 // changes whenever the agent process starts or exits
 	boot      uint64 // durable incarnation counter
 	records   map[ha.GuestID]ha.Record
 	cluster   ha.Cluster
-	broken    int     // faults that make the store fail
-	full      int     // faults that leave no room
-	noDevice  int     // faults of the device that could switch it off
-	slow      float64 // probability that a durable action takes long
+	broken    int     // active faults that make the store fail
+	full      int     // active faults that fill the store
+	noDevice  int     // active faults of the device that fences this host
+	slow      float64 // probability that a durable action is slow
 	lying     *durably
-	old       bool // its agent is of a version that knows only leases of the usual length
+	old       bool // the agent's release predates configurable lease lengths
 	step      stepper
 	inbox     []ha.Event
-	machine   []machine // by guest
+	machine   []machine // indexed by guest
 }
 
 func (h *host) running() bool { return h.power && h.agent && h.paused <= 0 && h.suspended <= 0 }
@@ -67,7 +67,7 @@ func (h *host) startAgent() {
 	if h.old {
 		w.stats.Upgrades++
 	}
-	h.old = h.boot == 1 && w.opt.Upgrades && w.opt.Seed>>(3+h.index)&1 == 1 // the lower bits choose Upgrades
+	h.old = h.boot == 1 && w.opt.Upgrades && w.opt.Seed>>(3+h.index)&1 == 1 // the seed's lower bits select Upgrades
 	w.logf("%s agent starts, incarnation %d", h.id, h.boot)
 	if err := h.newStep(); err != nil {
 		w.violate("%v", err)
@@ -79,7 +79,7 @@ func (h *host) startAgent() {
 	}
 }
 
-// newStep makes the host's core from what is stored.
+// newStepper creates the host's Core or Witness from its stored state.
 func (h *host) newStep() error {
 	w := h.w
 	if h.witness() && w.opt.Broken.ForgetfulVoter {
@@ -142,7 +142,7 @@ func (h *host) powerOn() {
 	}
 }
 
-// tick is the agent's clock. The witness only needs it to end an alarm.
+// tick sends the agent its periodic Tick. The witness needs ticks only to clear an alarm.
 func (h *host) tick(life uint64) {
 	if h.life != life {
 		return
@@ -156,7 +156,7 @@ func (h *host) tick(life uint64) {
 	h.w.after(d+h.w.between(0, 5*time.Millisecond), func() { h.tick(life) })
 }
 
-// deliver gives the agent an event, at once or when it runs again.
+// deliver passes an event to the agent, immediately or as soon as the agent runs again.
 func (h *host) deliver(ev ha.Event) {
 	if !h.power || !h.agent {
 		return
@@ -191,7 +191,7 @@ func (h *host) handle(ev ha.Event) {
 	h.execute(list)
 }
 
-// end kills the guest's QEMU here and drops what was to start.
+// killGuest kills the guest's QEMU on this host and cancels any pending boot.
 func (h *host) end(v *volume) {
 	h.machine[v.index] = machine{}
 	v.starting[h.index] = starting{}

@@ -6,16 +6,16 @@ import (
 	"vmctl/ha"
 )
 
-// network connects every pair of hosts by two one-way links.
+// network connects every pair of hosts with two one-way links.
 type network struct {
 	links [nodes + witnesses][nodes + witnesses]link
 }
 
 type link struct {
-	cut   int     // number of faults that cut it
-	loss  float64 // probability
-	twice float64 // probability of a second delivery
-	slow  float64 // probability of a delay up to lag
+	cut   int     // number of active faults that cut the link
+	loss  float64 // probability of dropping a message
+	twice float64 // probability of delivering a message twice
+	slow  float64 // probability of a delay of up to lag
 	lag   time.Duration
 }
 
@@ -45,7 +45,7 @@ func (w *world) send(from, to *host, m ha.Message) {
 	}
 }
 
-// linked says whether data flows both ways between two agents that run.
+// linked reports whether both agents are running and data flows both ways between them.
 func (w *world) linked(a, b *host) bool {
 	return a.running() && b.running() &&
 		w.net.links[a.index][b.index].cut <= 0 && w.net.links[b.index][a.index].cut <= 0

@@ -6,7 +6,8 @@ import (
 	"vmctl/ha"
 )
 
-// Event is what an agent of that version makes of an event.
+// downgradeEvent returns an event as seen by an agent whose release predates configurable lease
+// lengths.
 func Event(ev ha.Event) ha.Event {
 	switch e := ev.(type) {
 	case ha.Received:
@@ -18,7 +19,8 @@ func Event(ev ha.Event) ha.Event {
 	return ev
 }
 
-// Message is what is left of a message that such an agent sends or hears.
+// downgradeMessage removes from a message the fields that such an agent neither sends nor
+// understands.
 func Message(m ha.Message) ha.Message {
 	switch m := m.(type) {
 	case ha.Heartbeat:

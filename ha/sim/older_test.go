@@ -6,14 +6,14 @@ import (
 	"vmctl/ha/sim"
 )
 
-// TestUpgradedVoters: the record that a voter stored before it was upgraded lacks the
-// length of leases, and the owner took the upgraded voter to wait for longer ones.
+// TestUpgradedVoters is a regression test. A record that a voter stored before its upgrade lacked
+// the lease length, yet the owner assumed that the upgraded voter would wait for longer leases.
 func TestUpgradedVoters(t *testing.T) {
 	play(t, true, 4011, 5198, 5677, 10087, 13088)
 }
 
-// TestFormerWitness: a guest that got the mode bias lived on under a longer lease of its
-// former witness, for which the other node does not wait.
+// TestFormerWitness is a regression test. After a change to mode bias, a guest kept running under a
+// longer lease from its former witness, for which the other node does not wait.
 func TestFormerWitness(t *testing.T) { play(t, false, 6664, 11144, 11635, 13585) }
 
 func play(t *testing.T, duels bool, seeds ...uint64) {

@@ -6,17 +6,17 @@ import (
 	"vmctl/ha"
 )
 
-// Requests whose replies matter: orders to promote, by guest, and to create, by
-// attempt.
+// IDs of the requests whose replies are checked. Promote requests add the guest's index, and create
+// requests add the attempt's number.
 const (
 	idHandover  = 7
-	idUnsafe    = 100 // without the word that the peer is off
-	idPromotion = 200 // with it
+	idUnsafe    = 100 // promote without confirming that the peer is off
+	idPromotion = 200 // promote with that confirmation
 	idCreate    = 1000
 )
 
-// operate does what people do: change the witness, stop, move, remove, promote.
-// It says whether there was anything to do.
+// operate performs a user or operator action, such as changing the witness or stopping, switching
+// over, removing or promoting a guest. It reports whether there was anything to do.
 func (w *world) operate(f Fault) bool {
 	switch f.Kind {
 	case DropWitness:
@@ -62,7 +62,7 @@ func (w *world) operate(f Fault) bool {
 	return true
 }
 
-// nextGen is a generation that no node has seen.
+// nextGen returns a configuration generation that no node has seen.
 func (w *world) nextGen() uint64 {
 	for _, h := range w.hosts {
 		w.gen = max(w.gen, h.cluster.Gen)
@@ -71,7 +71,7 @@ func (w *world) nextGen() uint64 {
 	return w.gen
 }
 
-// configuration is a new version of a cluster's, made by one of its nodes.
+// newConfig returns the next version of a cluster configuration, as made by the node by.
 func (w *world) configuration(was ha.Cluster, by ha.NodeID, mode ha.Mode, witness ha.NodeID) ha.Cluster {
 	n := ha.Cluster{Gen: w.nextGen(), By: by, Nodes: was.Nodes, Mode: mode, Lease: was.Lease}
 	switch mode {
@@ -90,8 +90,8 @@ func (w *world) rebind(h *host, mode ha.Mode, witness ha.NodeID) {
 	h.deliver(ha.SetCluster{Cluster: w.configuration(h.cluster, h.id, mode, witness)})
 }
 
-// loseWitness takes the witness in use away for the rest of the faults; people
-// set up the other one.
+// loseWitness powers off the current witness until the faults end. An operator later configures the
+// spare witness.
 func (w *world) loseWitness(f Fault) bool {
 	h := w.hosts[f.Where]
 	for i := nodes; i < nodes+witnesses; i++ {
@@ -109,17 +109,16 @@ func (w *world) loseWitness(f Fault) bool {
 	return false
 }
 
-// promote is an honest operator's order: the other node is off.
+// promote sends an operator's Promote request that confirms that the other node is off.
 func (w *world) promote(h *host, v *volume) {
 	w.stats.Promotions++
 	v.manual = true
 	h.deliver(ha.Promote{ID: uint64(idPromotion + v.index), Guest: v.id, ConfirmPeerOff: true})
 }
 
-// tempt orders what must not be done, or only under the eyes of the witness: to
-// promote while the owner may be alive. Without the word that it is off, that
-// is always refused. A wrong word does no harm while a witness in reach judges
-// about leases, and the guest lives under them.
+// promoteUnsafely requests a promotion while the owner may be alive. Without confirmation that the
+// peer is off, the request must always be refused. A false confirmation is harmless as long as the
+// guest runs under leases and a reachable witness checks them.
 func (w *world) tempt(v *volume) bool {
 	i := w.rng.IntN(nodes)
 	h := w.hosts[i]
@@ -140,7 +139,7 @@ func (w *world) tempt(v *volume) bool {
 	return true
 }
 
-// answered looks at a core's reply to an order to promote.
+// onReply checks a core's reply to a promote or create request.
 func (w *world) answered(h *host, r ha.Reply) {
 	switch i := int(r.ID); {
 	case i >= idCreate:
@@ -151,7 +150,7 @@ func (w *world) answered(h *host, r ha.Reply) {
 		}
 	case i >= idPromotion && i < idPromotion+len(w.guests):
 		v := w.guests[i-idPromotion]
-		// Of an order that could not be stored nobody knows whether it stands.
+		// A request that could not be stored may or may not have taken effect.
 		if r.Code != ha.OK && r.Code != ha.CodeStorage {
 			v.manual = false
 		} else if own := h.records[v.id]; own.Owner == h.id && own.Epoch < v.top {
@@ -160,7 +159,7 @@ func (w *world) answered(h *host, r ha.Reply) {
 	}
 }
 
-// owner is the node that executes the guest, or whose agent could.
+// owner returns the owning node on which the guest's QEMU and the agent are running, or nil.
 func (w *world) owner(v *volume) *host {
 	for _, h := range w.hosts[:nodes] {
 		if r, ok := h.records[v.id]; ok && r.Owner == h.id && h.running() && h.machine[v.index].alive {
@@ -170,7 +169,7 @@ func (w *world) owner(v *volume) *host {
 	return nil
 }
 
-// setRun is a user who repeats the command until the owner has stored it.
+// setRun simulates a user who repeats a start or stop command until the owner has stored it.
 func (w *world) setRun(v *volume, run bool) {
 	v.want = run
 	w.command(v, func(h *host, r ha.Record) (ha.Event, bool) {
@@ -188,14 +187,15 @@ func (w *world) setLevel(v *volume, level ha.Level) {
 	}, func() bool { return v.level == level })
 }
 
-// command repeats an order to the owner while it is still wanted and not done.
+// repeatCommand repeats a request to the guest's owner for as long as it is wanted and has not
+// taken effect.
 func (w *world) command(v *volume, order func(*host, ha.Record) (ha.Event, bool), wanted func() bool) {
 	id := v.id
 	w.insist(func() bool {
 		if v.id != id || !v.exists || !wanted() {
 			return true
 		}
-		done, missed, top := false, false, uint64(0) // a former owner may not know yet
+		done, missed, top := false, false, uint64(0) // a former owner may still believe that it owns the guest
 		for _, h := range w.hosts[:nodes] {
 			r, ok := h.records[v.id]
 			if !ok || r.Owner != h.id {
@@ -221,7 +221,7 @@ func (w *world) insist(try func() bool) {
 	}
 }
 
-// handOver stops the guest and gives it to the peer, if its replica is complete.
+// switchOver stops the guest and transfers it to the peer, if its replica is in sync.
 func (w *world) handOver(v *volume) bool {
 	h := w.owner(v)
 	if h == nil || !h.executes(v.index) || !v.engine.attached || v.live() != h {
@@ -243,8 +243,8 @@ func (w *world) handOver(v *volume) bool {
 	return true
 }
 
-// replace removes a guest and makes a new one under another id, as users do.
-// Only a running owner can remove.
+// replace removes a guest and later creates a new one under another ID, as users do. Only a running
+// owner can remove a guest.
 func (w *world) replace(v *volume, later int64) bool {
 	h := w.owner(v)
 	if h == nil || h.busy || !v.exists {
@@ -255,7 +255,7 @@ func (w *world) replace(v *volume, later int64) bool {
 	v.want, v.exists = false, false
 	w.after(later, func() {
 		for _, k := range w.hosts[:nodes] {
-			k.end(v) // the executor's own clean-up
+			k.end(v) // the agent's own clean-up
 		}
 		n := newVolume(w, v.index)
 		n.names, n.storeTrouble = v.names, v.storeTrouble

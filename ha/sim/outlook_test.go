@@ -11,8 +11,9 @@ import (
 	"vmctl/ha"
 )
 
-// atRest plays a scenario to its end and a while longer. It is nil if something is left of which no
-// core can know: a guest that does not start, a store or a device that fails, an agent that is away.
+// runToRest runs a scenario to its end and a little longer. It returns nil if a fault remains that
+// no core can know about: a guest that cannot start, a failing store or fencing device, or an agent
+// that is not running.
 func atRest(t *testing.T, s *Scenario) *stage {
 	st, err := newStage(s)
 	if err != nil {
@@ -41,8 +42,8 @@ func atRest(t *testing.T, s *Scenario) *stage {
 	return st
 }
 
-// TestOutlookComesTrue asks the cores what would become of each guest without a host, at the end of
-// every scenario, and then pulls that plug.
+// TestPredictionsComeTrue checks ha.PredictLoss. At the end of every scenario it asks the cores
+// what would happen to each guest without one host, and then powers that host off.
 func TestOutlookComesTrue(t *testing.T) {
 	seen := map[ha.Fate]int{}
 	for i, dir := range folders(t) {

@@ -8,7 +8,7 @@ import (
 	"vmctl/ha"
 )
 
-// modes is how often each mode is drawn.
+// modes lists each mode in proportion to how often it is drawn.
 var modes = []ha.Mode{
 	ha.ModeWitness, ha.ModeWitness, ha.ModeWitness, ha.ModeWitness, ha.ModeWitness, ha.ModeWitness,
 	ha.ModeFence, ha.ModeFence, ha.ModeBias, ha.ModeNone,
@@ -51,7 +51,7 @@ func newWorld(opt Options) *world {
 	return w
 }
 
-// noise is the network's everyday behaviour.
+// initNetwork sets the network's background rates of loss, duplication and delay.
 func (w *world) noise() {
 	loss, twice, slow := 0.0, 0.0, 0.0
 	if !w.opt.Quiet && w.chance(0.5) {
@@ -86,8 +86,8 @@ func (w *world) play() {
 	w.recover()
 }
 
-// more strikes again until the schedule has the faults it should have: some
-// found nothing to act on.
+// topUpFaults injects more faults until the run has reached minFaults, because some scheduled
+// faults find no target.
 func (w *world) more() {
 	for w.fail == nil && w.opt.Script == nil && w.opt.Length == 0 && w.stats.Faults < fewest {
 		w.begin(w.draw(time.Duration(w.now), false))
@@ -95,7 +95,7 @@ func (w *world) more() {
 	}
 }
 
-// plan draws the schedule.
+// plan returns the fault schedule: the script, or a random schedule.
 func (w *world) plan() []Fault {
 	if w.opt.Script != nil {
 		return w.opt.Script
@@ -112,8 +112,8 @@ func (w *world) plan() []Fault {
 	return faults
 }
 
-// lengths draws changes of the lease's length. They have a chance of their own, so
-// that the other faults are those of the seed.
+// drawLeaseChanges returns random changes of the lease length. It uses a separate random source, so
+// that a seed's other faults stay the same.
 func (w *world) lengths(until time.Duration) (list []Fault) {
 	rng := rand.New(rand.NewPCG(w.opt.Seed, 1))
 	some := []time.Duration{0, ha.ShortestLease, time.Second, 3 * time.Second, 6 * time.Second}
@@ -124,9 +124,9 @@ func (w *world) lengths(until time.Duration) (list []Fault) {
 	return list
 }
 
-// heal ends every fault for good. A node that an operator keeps off comes back
-// last, and meets the new owner before it meets a witness: see ha/DESIGN.md, Known
-// limits, Operator's word.
+// heal ends every fault permanently. A node that an operator kept powered off returns last, and
+// reaches the new owner before it reaches a witness; see "Operator's word" under "Known limits" in
+// ha/DESIGN.md.
 func (w *world) heal() {
 	if w.fail != nil {
 		return
@@ -161,7 +161,7 @@ func (w *world) heal() {
 		h.drain()
 	}
 	for _, v := range w.guests {
-		w.setRun(v, v.want) // a promotion may have lost the last word
+		w.setRun(v, v.want) // a promotion may have lost the latest setting
 		w.setLevel(v, v.kind)
 	}
 }
@@ -182,16 +182,17 @@ func (w *world) comeBack(h *host) {
 	w.after(int64(4*time.Second), func() { shun(-1 << 21) })
 }
 
-// Bounds of healing: what is late in the network arrives within the first; all
-// must be well within the second. The slowest way is a failed shot just before: the
-// next one comes after Grace (10 s), its head start (6.5 s) and the device (3 s),
-// and the host that was shot is off for 8 s.
+// Limits of the recovery after the faults end. Delayed messages arrive within minRecovery, and the
+// cluster must be healthy within maxRecovery. The slowest case is a fence operation that has just
+// failed: the retry follows after Grace (10 s), the fence delay (6.5 s) and the device (3 s), and
+// the fenced host then stays off for 8 s.
 const (
 	earliestHealed = 5 * time.Second
 	latestHealed   = 30 * time.Second
 )
 
-// recover plays until all is well, within the bound.
+// awaitRecovery runs the simulation until the cluster is healthy, and reports a violation after
+// maxRecovery.
 func (w *world) recover() {
 	begin := w.now
 	w.until(begin + int64(earliestHealed))
@@ -210,7 +211,7 @@ func (w *world) recover() {
 	}
 }
 
-// unsettled says what is not yet as it should be without faults.
+// healthProblem describes what is still wrong after the faults have ended, or returns "".
 func (w *world) unsettled() string {
 	for _, v := range w.guests {
 		if !v.exists {
@@ -241,7 +242,7 @@ func (w *world) unsettled() string {
 			return fmt.Sprintf("the agent of %s does not run", h.id)
 		}
 		for _, a := range h.step.(*ha.Core).Status().Alarms {
-			// A guest removed while its owner was cut off may have been taken over.
+			// Ignore removed guests: one removed while its owner was isolated may have failed over.
 			if a.Guest == "" || w.volume(a.Guest) != nil {
 				return fmt.Sprintf("%s has the alarm %v\n%s", h.id, a, w.dump())
 			}

@@ -1,10 +1,10 @@
 package sim
 
-// Queue is a heap of what will happen, the earliest first; what comes at the
-// same instant keeps its order. (container/heap would allocate for every entry.)
+// eventQueue is a min-heap of scheduled events. Events at the same instant stay in insertion order.
+// It does not use container/heap, which would allocate for every entry.
 type Queue []Entry
 
-// Entry is something that will happen.
+// queueEntry is one scheduled event.
 type Entry struct {
 	At     int64
 	Serial uint64
@@ -15,7 +15,7 @@ func (q Queue) less(i, j int) bool {
 	return q[i].At < q[j].At || (q[i].At == q[j].At && q[i].Serial < q[j].Serial)
 }
 
-// Push adds one.
+// Push adds an entry.
 func (q *Queue) Push(e Entry) {
 	*q = append(*q, e)
 	list := *q
@@ -29,7 +29,7 @@ func (q *Queue) Push(e Entry) {
 	}
 }
 
-// Pop takes the earliest out; there must be one.
+// Pop removes and returns the earliest entry. The queue must not be empty.
 func (q *Queue) Pop() Entry {
 	list := *q
 	first, last := list[0], len(list)-1

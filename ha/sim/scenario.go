@@ -12,12 +12,12 @@ import (
 	"vmctl/ha/scheduler"
 )
 
-// Scenario is one folder of testdata: what happens, and what must come of it.
-// Nothing in it is left to chance, so its log changes only with a decision.
+// Scenario is one directory of testdata: a script of events and expectations. A scenario involves
+// no randomness, so its log changes only when a decision changes.
 type Scenario struct {
 	Name   string
 	Readme string // the situation in a sentence or two
-	Log    string // the decisions as they should be; empty in a new folder
+	Log    string // the golden decision log; empty for a new scenario
 
 	set    settings
 	events []event
@@ -26,21 +26,21 @@ type Scenario struct {
 // settings are the lines of a script before its first event.
 type settings struct {
 	mode   ha.Mode
-	bias   ha.NodeID     // with mode bias
-	delay  time.Duration // with mode fence: of the node that does not shoot first
+	bias   ha.NodeID     // for mode bias
+	delay  time.Duration // for mode fence: the delay of the node that fences second
 	guests []guestLine
 	ppm    map[ha.NodeID]int64
-	resync time.Duration // how long it takes to complete a replica
+	resync time.Duration // how long a resync takes
 }
 
-// guestLine says what a guest is before the story begins.
+// guestLine is a guest's initial configuration in a script.
 type guestLine struct {
 	id     ha.GuestID
 	on     ha.NodeID
 	level  ha.Level
-	idle   bool // it writes nothing
+	idle   bool // the guest writes nothing
 	policy scheduler.Policy
-	later  bool // a user creates it in the course of events
+	later  bool // a user creates the guest during the scenario
 }
 
 // event is one line of a script.
@@ -52,8 +52,8 @@ type event struct {
 	args args
 }
 
-// LoadScenario reads a folder. A script that is not well formed is an error
-// with the number of its line.
+// LoadScenario reads a scenario directory. The error for a malformed script includes the line
+// number.
 func LoadScenario(dir string) (*Scenario, error) {
 	s := &Scenario{Name: filepath.Base(dir)}
 	script := ""
@@ -73,8 +73,8 @@ func LoadScenario(dir string) (*Scenario, error) {
 	return s, nil
 }
 
-// Play runs the story and returns its log. The error names the first violated
-// invariant and every expectation that was not met.
+// Play runs the scenario and returns its log. The error names the first violated invariant and
+// every unmet expectation.
 func (s *Scenario) Play() (string, error) {
 	st, err := newStage(s)
 	if err != nil {
@@ -101,8 +101,8 @@ func (s *Scenario) Play() (string, error) {
 	return st.log.String(), errors.Join(unmet...)
 }
 
-// TwoNode says whether both nodes play a part: an event names the other node
-// than the guests' first, a link, the switch, or a witness.
+// InvolvesBothNodes reports whether the guests and events of the scenario name both nodes, or an
+// event operates the network switch.
 func (s *Scenario) TwoNode() bool {
 	hosts := map[ha.NodeID]bool{}
 	for _, g := range s.set.guests {

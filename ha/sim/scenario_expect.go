@@ -9,8 +9,8 @@ import (
 	"vmctl/ha"
 )
 
-// expectations hold whatever the log says, so that a log that is written anew
-// cannot be nonsense.
+// expectations are the script's assertions. They are checked independently of the golden log, so
+// that -update cannot record wrong behaviour.
 var expectations = []verb{
 	{words: "expect GUEST runs on NODE", about: "there, and nowhere else", check: func(st *stage, a args) string {
 		v := st.w.volume(a.guests[0])
@@ -102,7 +102,7 @@ var expectations = []verb{
 	}},
 }
 
-// longer says whether a guest was away for too long.
+// checkDowntime returns a complaint if the guest's longest downtime exceeds limit, or "".
 func (st *stage) longer(a args, most time.Duration) string {
 	if d := st.away(st.w.volume(a.guests[0])); d > most {
 		return fmt.Sprintf("it was away for %v", d)
@@ -110,7 +110,7 @@ func (st *stage) longer(a args, most time.Duration) string {
 	return ""
 }
 
-// alarms lists what is raised on a node whose agent runs.
+// alarms returns the raised alarms of a node, or nil if its agent is not running.
 func (st *stage) alarms(id ha.NodeID) []string {
 	h := st.host(id)
 	core, ok := h.step.(*ha.Core)

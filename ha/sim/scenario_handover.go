@@ -8,12 +8,12 @@ import (
 	"vmctl/ha"
 )
 
-// lastCheckpoint is how long a guest is stopped before its owner gives it away.
+// finalCheckpointTime is how long a guest is paused before its owner transfers it.
 const lastCheckpoint = 100 * time.Millisecond
 
-// handOver gives a guest to the peer: after some preparation it is stopped, the
-// peer gets the rest of it, and the core decides. Whatever fails before that,
-// the guest goes on here.
+// switchOver transfers a guest to the peer. After the preparation time the guest is paused, the
+// peer receives the final checkpoint, and the core decides. After any failure before that, the
+// guest continues on this node.
 func (st *stage) handOver(text string, v *volume, streamed bool, preparation time.Duration, then func(ha.Reply)) {
 	done := func(r ha.Reply) {
 		if text != "" {
@@ -50,7 +50,7 @@ func (st *stage) handOver(text string, v *volume, streamed bool, preparation tim
 	})
 }
 
-// unfit says why a guest cannot be handed over now.
+// switchoverBlocker returns why a guest cannot be switched over now, or "".
 func (st *stage) unfit(h *host, v *volume, life uint64) string {
 	peer := st.other(h)
 	switch {
@@ -68,16 +68,16 @@ func (st *stage) unfit(h *host, v *volume, life uint64) string {
 	return ""
 }
 
-// gift is a guest that is stopped to be given away.
+// pendingSwitchover is a guest that is paused for a switchover.
 type gift struct {
 	before   machine
 	last     checkpoint
-	life     uint64 // of the owner's agent
+	life     uint64 // identifies the owner's agent process
 	streamed bool
 }
 
-// give ends the stop. An agent that died in it leaves the guest to the guard,
-// which lets it go on.
+// finishSwitchover ends the pause, by transferring the guest or resuming it. If the agent died
+// during the pause, the guard resumes the guest.
 func (st *stage) give(h *host, v *volume, g gift, done func(ha.Reply)) {
 	delete(st.giving, v)
 	back := func() {
@@ -109,7 +109,7 @@ func (st *stage) give(h *host, v *volume, g gift, done func(ha.Reply)) {
 	h.deliver(ha.Handover{ID: st.lastAsk, Guest: v.id, Streamed: g.streamed})
 }
 
-// empty hands over what a node owns, guest after guest, and reports.
+// evacuate switches over a node's guests one at a time, then reports the result.
 func (st *stage) empty(h *host, rest []*volume, moved, stay []string) {
 	for len(rest) > 0 && h.records[rest[0].id].Owner != h.id {
 		rest = rest[1:]

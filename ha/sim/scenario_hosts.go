@@ -6,7 +6,7 @@ import (
 	"vmctl/ha"
 )
 
-// uptime is what a host's clock shows when its agent starts after a boot.
+// uptime is the time on a host's clock when its agent starts after a boot.
 const uptime = 10 * time.Second
 
 var hostVerbs = []verb{
@@ -74,11 +74,11 @@ var hostVerbs = []verb{
 	}},
 }
 
-// fencing is how long a device takes to switch a host off and confirm it.
+// fenceTime is how long a fencing device takes to power a host off and confirm it.
 const fencing = time.Second
 
-// fence is the device's part: it switches the host off, whatever becomes of the
-// node that ordered it.
+// fence simulates the fencing device. It powers the host off regardless of what happens to the
+// requesting node.
 func (st *stage) fence(h *host, a ha.Fence) {
 	st.say(string(h.id), "has %s switched off", a.Node)
 	life := h.life
@@ -113,7 +113,7 @@ var linkVerbs = []verb{
 	{words: "switch on", about: "the switch works again", do: func(st *stage, _ args) { st.flip(false) }},
 }
 
-// link sets both directions of a link: 1 cut, 0 restored, -1 as it is.
+// link sets each direction of a link: 1 cuts it, 0 restores it, and -1 leaves it unchanged.
 func (st *stage) link(a args, there, back int) {
 	from, to := st.host(a.hosts[0]).index, st.host(a.hosts[1]).index
 	for _, d := range []struct{ from, to, cut int }{{from, to, there}, {to, from, back}} {
@@ -124,7 +124,7 @@ func (st *stage) link(a args, there, back int) {
 	st.wire()
 }
 
-// wire gives the network what links and the switch let through.
+// applyLinks updates the network from the state of the individual links and of the switch.
 func (st *stage) wire() {
 	for i := range st.w.net.links {
 		for j := range st.w.net.links[i] {
@@ -166,7 +166,7 @@ func (st *stage) flap(a args, cut bool, end int64) {
 	st.after(a.times[0], func() { st.flap(a, !cut, end) })
 }
 
-// reachable says whether a node passes requests on to another now.
+// reachable reports whether a node can currently forward requests to another.
 func (st *stage) reachable(from, to ha.NodeID) bool {
 	a, b := st.host(from), st.host(to)
 	return from == to && a.running() || st.w.linked(a, b)

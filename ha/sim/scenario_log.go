@@ -7,15 +7,15 @@ import (
 	"vmctl/ha"
 )
 
-// sighting is what was last seen of a guest.
+// observation is the last observed state of a guest.
 type sighting struct {
 	on   [nodes]state
-	lost int64 // since when it executes nowhere; 0: it does
+	lost int64 // since when the guest has run nowhere; 0 while it runs
 	away time.Duration
-	gone uint64 // acknowledged writes that a promotion gave up
+	gone uint64 // acknowledged writes lost to a promotion
 }
 
-// state is what a guest does on a host.
+// state is a guest's run state on one host.
 type state string
 
 const (
@@ -36,7 +36,8 @@ func (st *stage) tell(h *host, v *volume, format string, args ...any) {
 	st.say(string(h.id), "%s: %s", v.id, fmt.Sprintf(format, args...))
 }
 
-// heard logs an action, as far as a person would want to know.
+// onAction logs an action, if it is of interest to a reader, and passes leases and alarms to the
+// host's planner.
 func (st *stage) heard(h *host, a ha.Action) {
 	who := string(h.id)
 	switch a := a.(type) {
@@ -80,7 +81,7 @@ func alarmText(a ha.Alarm) string {
 	return "ALARM " + name + ": " + a.Text
 }
 
-// takes logs a takeover and counts what it gives up.
+// logTakeOver logs a takeover and counts the writes that it loses.
 func (st *stage) takes(h *host, a ha.TakeOver) {
 	v := st.w.volume(a.Guest)
 	if v == nil {
@@ -94,7 +95,7 @@ func (st *stage) takes(h *host, a ha.TakeOver) {
 	}
 }
 
-// reply hands the core's answer to the user who asked.
+// reply passes the core's reply to the user who sent the request.
 func (st *stage) reply(r ha.Reply) {
 	q, known := st.asked[r.ID]
 	if !known {
@@ -120,8 +121,8 @@ func (st *stage) answer(text string, r ha.Reply) {
 	st.say("user", "%s: %s", text, result)
 }
 
-// observe logs what guards and guests do, which no action tells, and lets the
-// planners see it.
+// observe logs state changes of guards and guests, which no action reports, and passes them to the
+// planners.
 func (st *stage) observe() {
 	st.watch()
 	for _, h := range st.w.hosts[:nodes] {
@@ -131,7 +132,7 @@ func (st *stage) observe() {
 	}
 }
 
-// watch logs what guards and guests do.
+// logTransitions logs state changes of guards and guests, and tracks downtime.
 func (st *stage) watch() {
 	for _, v := range st.w.guests {
 		s := &st.seen[v.index]
@@ -182,7 +183,8 @@ func (st *stage) changed(h *host, v *volume, was, now state) {
 	}
 }
 
-// wake makes the world stop at a deadline, so that it is seen on the instant.
+// wakeAt schedules an empty event at a lease deadline, so that the expiry is observed at its exact
+// time.
 func (st *stage) wake(h *host, deadline ha.Time) {
 	if deadline == ha.Forever || st.woken[deadline] {
 		return
@@ -192,7 +194,7 @@ func (st *stage) wake(h *host, deadline ha.Time) {
 	st.w.after(left-left/1_000_000*h.ppm+1, func() {})
 }
 
-// summary ends the log with how it stands.
+// summary ends the log with each guest's final state.
 func (st *stage) summary() {
 	st.say("==", "end")
 	for _, v := range st.w.guests {
@@ -215,7 +217,7 @@ func (st *stage) summary() {
 	}
 }
 
-// away is the longest time in which a guest executed nowhere.
+// downtime returns the longest period in which a guest ran nowhere.
 func (st *stage) away(v *volume) time.Duration {
 	s := &st.seen[v.index]
 	d := s.away

@@ -16,16 +16,16 @@ var (
 	witnessNames = []ha.NodeID{"witness-1", "witness-2"}
 )
 
-// verb is one thing that can stand in a script. Words in capitals are places
-// for values, those in brackets may be left out. Either do or check is set.
+// verb is one statement that a script can contain. In its pattern, words in capitals are
+// placeholders for values, and words in brackets are optional. Exactly one of do and check is set.
 type verb struct {
 	words string
 	about string
 	do    func(st *stage, a args)
-	check func(st *stage, a args) string // what is wrong, or nothing
+	check func(st *stage, a args) string // returns what is wrong, or ""
 }
 
-// args are a line's values, by kind and in order.
+// args holds a line's values, grouped by type and in order.
 type args struct {
 	hosts  []ha.NodeID
 	guests []ha.GuestID
@@ -35,7 +35,7 @@ type args struct {
 	flags  map[string]bool
 }
 
-// verbs is everything a script can say.
+// verbs returns every statement of the script language.
 func verbs() []verb {
 	return slices.Concat(hostVerbs, linkVerbs, guestVerbs, userVerbs, expectations)
 }
@@ -100,7 +100,7 @@ func match(known []verb, words []string, guests []guestLine) (*verb, args, error
 	return nil, args{}, fmt.Errorf("there is no such verb%s", nearest)
 }
 
-// match reads a line's words as this verb's; good counts those that fit.
+// match parses a line as this verb. matched counts the words that fit.
 func (v *verb) match(words []string, guests []guestLine) (a args, good int, err error) {
 	a.flags = map[string]bool{}
 	rest := words
@@ -128,7 +128,7 @@ func (v *verb) match(words []string, guests []guestLine) (a args, good int, err 
 	return a, good, nil
 }
 
-// take reads one word as a verb wants it.
+// parseArg parses one word of a line against one word of a pattern.
 func (a *args) take(want, word string, guests []guestLine) (err error) {
 	bad := fmt.Errorf("%q is no %s", word, strings.ToLower(want))
 	id := ha.NodeID(word)
@@ -186,7 +186,7 @@ func (s *Scenario) setting(words []string) error {
 	return fmt.Errorf("no such setting; there are mode, guest, clock, resync")
 }
 
-// mode reads "none", "witness", "bias node-b" or "fence 5s", the delay.
+// mode parses "none", "witness", "bias NODE" or "fence DELAY".
 func (s *Scenario) mode(words []string) (err error) {
 	s.set.mode = ha.Mode(strings.Join(words[:min(1, len(words))], ""))
 	switch {
@@ -228,7 +228,7 @@ func (s *Scenario) guest(words []string) error {
 	return nil
 }
 
-// say sets one word of a guest's.
+// setOption sets one option of a guest.
 func (g *guestLine) say(word, value string) (err error) {
 	p := &g.policy
 	switch word {

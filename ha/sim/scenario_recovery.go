@@ -10,8 +10,8 @@ import (
 	"vmctl/ha/scheduler"
 )
 
-// starter is what a node does around its planner of starts, as long as one
-// agent lives.
+// plannerDriver connects a scheduler.Planner to the simulated node, for the lifetime of one agent
+// process.
 type starter struct {
 	st      *stage
 	h       *host
@@ -21,9 +21,9 @@ type starter struct {
 	looking bool // the agent has just started
 	peer    scheduler.Peer
 	health  scheduler.Health
-	taking  map[ha.GuestID]ha.TakeOver // ordered, and not carried out yet
-	starts  map[ha.GuestID]running     // the last Start, and when it came to run
-	leases  map[ha.GuestID]lease       // the last ones
+	taking  map[ha.GuestID]ha.TakeOver // takeovers that are not carried out yet
+	starts  map[ha.GuestID]running     // each guest's last Start, and when the guest began to run
+	leases  map[ha.GuestID]lease       // each guest's latest lease
 	alarms  map[ha.GuestID][]ha.AlarmKind
 }
 
@@ -39,12 +39,12 @@ type running struct {
 
 const (
 	starterTick = 100 * time.Millisecond
-	startTakes  = 100 * time.Millisecond // a resume or the launch of QEMU
-	failTakes   = time.Second            // until a start is known to have failed
-	restartWait = 2 * time.Second        // before a guest that ended is started again
+	startTakes  = 100 * time.Millisecond // duration of a resume or a QEMU launch
+	failTakes   = time.Second            // time until a start is known to have failed
+	restartWait = 2 * time.Second        // delay before a guest that exited is restarted
 )
 
-// starterOf is the planner of the agent that runs on a host now.
+// driverOf returns the planner driver of the host's current agent, or nil if there is none.
 func (st *stage) starterOf(h *host) *starter {
 	if h.witness() || !h.power || !h.agent {
 		return nil
@@ -66,7 +66,7 @@ func (st *stage) starterOf(h *host) *starter {
 
 func (s *starter) alive() bool { return s.h.running() && s.h.life == s.life }
 
-// tick shows the planner the time, the peer and the alarms.
+// tick reports the time, the peer and the alarms to the planner.
 func (s *starter) tick() {
 	if s.h.life != s.life {
 		return
@@ -112,8 +112,8 @@ func (s *starter) around() {
 	}
 }
 
-// look tells what has changed about the guests, and what the peer is doing
-// before that: a takeover follows from it.
+// reportGuests reports changed guests to the planner. It reports the peer's state first, because
+// that distinguishes a failover from a switchover.
 func (s *starter) look() {
 	var news []scheduler.Event
 	for _, v := range s.st.w.guests {
@@ -138,7 +138,7 @@ func (s *starter) look() {
 	}
 }
 
-// glance is what can change about a guest.
+// guestView holds the changeable state of a guest.
 type glance struct {
 	rec                            ha.Record
 	taking, alive, looking, synced bool
@@ -146,9 +146,8 @@ type glance struct {
 	gaveUp, alarm                  string
 }
 
-// glance looks at a guest. One that was taken over is looked at
-// only when the core has ordered how: until then it has neither its lease nor
-// its memory.
+// viewOf returns a guest's current state. A guest that was taken over counts as probing until the
+// core has emitted TakeOver, because until then it has neither a lease nor its memory.
 func (s *starter) glance(v *volume, r ha.Record) glance {
 	taking, ordered := s.taking[v.id]
 	g := glance{rec: r, taking: ordered && taking.Epoch == r.Epoch, alive: s.h.machine[v.index].alive, alarm: s.alarm(v.id)}
@@ -160,7 +159,7 @@ func (s *starter) glance(v *volume, r ha.Record) glance {
 	return g
 }
 
-// facts is a guest as the planner sees it.
+// guestEvent converts a guest's state into the planner's event.
 func (s *starter) facts(v *volume, g glance) scheduler.Guest {
 	line := s.st.set.guests[v.index]
 	return scheduler.Guest{
@@ -204,8 +203,7 @@ func (s *starter) execute(a scheduler.Action) {
 	}
 }
 
-// alarm is what stands against a guest on a node, or with no guest against the
-// node itself.
+// alarm returns the first alarm of a guest on this node, or of the node itself if id is empty.
 func (s *starter) alarm(id ha.GuestID) string {
 	if s == nil || len(s.alarms[id]) == 0 {
 		return ""

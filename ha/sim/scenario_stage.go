@@ -8,43 +8,43 @@ import (
 	"vmctl/ha"
 )
 
-// stage is the world of a scenario, what a node does around its core, and the
-// log of what was decided. Times of the log count from the story's beginning.
+// stage runs one scenario. It holds the simulated world, the agents' logic around their cores, and
+// the decision log. Log times count from the start of the scenario.
 type stage struct {
 	w       *world
 	set     settings
-	resync  time.Duration // how long it takes to complete a replica
+	resync  time.Duration // how long a resync takes
 	begin   int64
 	log     strings.Builder
-	engines []replication // by guest
-	seen    []sighting    // by guest
+	engines []replication // indexed by guest
+	seen    []sighting    // indexed by guest
 	woken   map[ha.Time]bool
 	asked   map[uint64]request
 	lastAsk uint64
-	giving  map[*volume]bool // stopped for the last checkpoint
+	giving  map[*volume]bool // guests paused for their final checkpoint
 
 	starters   [nodes]*starter
 	gaveUp     map[*host]map[ha.GuestID]string
-	standing   map[*host]string      // alarms of the planner, a line each
-	broken     map[ha.GuestID]string // why its starts fail
+	standing   map[*host]string      // the planner's alarms, one per line
+	broken     map[ha.GuestID]string // why the guest's starts fail
 	brokenOn   map[ha.GuestID]ha.NodeID
 	resumeOnly map[ha.GuestID]bool
-	said       map[ha.Verdict]int                         // how often
-	severed    [nodes + witnesses][nodes + witnesses]bool // links that were cut one by one
-	switched   bool                                       // the switch is off
-	device     map[ha.NodeID]string                       // why a host cannot be switched off; "": it can
+	said       map[ha.Verdict]int                         // how often each verdict was logged
+	severed    [nodes + witnesses][nodes + witnesses]bool // links that were cut individually
+	switched   bool                                       // the network switch is off
+	device     map[ha.NodeID]string                       // why a host cannot be fenced; "" if it can
 	upkeep     map[*host]bool                             // nodes in maintenance
 }
 
-// request is a user's command that waits for the core's reply, which is logged
-// if it has a text.
+// request is a user's command that is waiting for the core's reply. The reply is logged if text is
+// not empty.
 type request struct {
 	text string
 	then func(ha.Reply)
 }
 
-// The setting up of a story is not part of its log. Afterwards the guests have
-// run for long enough to count as well started.
+// setupTime is the unlogged period before a scenario starts. It is long enough for the guests'
+// starts to count as stable.
 const settingUp = 15 * time.Second
 
 func newStage(s *Scenario) (*stage, error) {
@@ -65,7 +65,7 @@ func newStage(s *Scenario) (*stage, error) {
 	for i, g := range s.set.guests {
 		v := w.guests[i]
 		v.id, v.level, v.kind, v.busy = g.id, g.level, g.level, 1
-		v.want, v.exists = false, true // the planner says when it starts
+		v.want, v.exists = false, true // the planner decides when the guest starts
 		if g.idle {
 			v.busy = 0
 		}
@@ -87,7 +87,7 @@ func own(g guestLine, id uint64) ha.Own {
 	return ha.Own{ID: id, Record: ha.Record{Guest: g.id, Run: true, Level: g.level}}
 }
 
-// setUp says what kept the story from a good beginning.
+// checkSetup fails unless the guests are running and in sync at the start of the scenario.
 func (st *stage) setUp() error {
 	if st.w.fail != nil {
 		return st.w.fail
@@ -104,8 +104,7 @@ func (st *stage) setUp() error {
 	return nil
 }
 
-// until plays the world up to a time of the story and looks at it whenever
-// something happened.
+// until runs the simulation up to a scenario time, observing the world after every event.
 func (st *stage) until(at time.Duration) {
 	end := st.begin + int64(at)
 	for len(st.w.queue) > 0 && st.w.queue[0].At <= end && st.w.fail == nil {
@@ -128,13 +127,13 @@ func (st *stage) host(id ha.NodeID) *host {
 
 func (st *stage) other(h *host) *host { return st.w.hosts[1-h.index] }
 
-// executes says whether the guard of a host lets the guest run now.
+// executes reports whether the host's guard lets the guest run now.
 func (st *stage) executes(h *host, v *volume) bool {
 	m := &h.machine[v.index]
 	return h.power && m.alive && h.suspended == 0 && (m.deadline == ha.Forever || h.local() < m.deadline)
 }
 
-// runsOn lists the nodes on which a guest executes.
+// runsOn returns the nodes on which a guest is running.
 func (st *stage) runsOn(v *volume) []ha.NodeID {
 	var on []ha.NodeID
 	for _, h := range st.w.hosts[:nodes] {
@@ -145,7 +144,7 @@ func (st *stage) runsOn(v *volume) []ha.NodeID {
 	return on
 }
 
-// newest is what the nodes' stores say about a guest, the higher epoch first.
+// newest returns the newer of the two nodes' stored records of a guest.
 func (st *stage) newest(id ha.GuestID) (ha.Record, bool) {
 	a, known := st.w.hosts[0].records[id]
 	b, also := st.w.hosts[1].records[id]
@@ -155,22 +154,22 @@ func (st *stage) newest(id ha.GuestID) (ha.Record, bool) {
 	return a, known
 }
 
-// replication is what a node's engine does beyond the model of a volume: it
-// waits a second for a silent peer, and a replica takes time to complete.
+// replication is the engine state that scenarios add to the volume model: the engine waits a second
+// for an unreachable peer, and a resync takes time.
 type replication struct {
-	silent   int64 // since when the peer does not take writes
-	syncing  int64 // when the replica will be complete; 0: nothing under way
+	silent   int64 // when the peer last accepted writes
+	syncing  int64 // when the resync finishes; 0 if none is running
 	peerLife uint64
-	due      int64 // when the next checkpoint is
+	due      int64 // when the next checkpoint is due
 }
 
 const (
 	checkpointEvery = time.Second
 	writeEvery      = 50 * time.Millisecond
-	patience        = time.Second // of a write with a silent peer
+	patience        = time.Second // how long a write waits for an unreachable peer
 )
 
-// serve is the guest's writing and the engine's work, for ever.
+// serve runs the guest's writes and the replication engine until the scenario ends.
 func (st *stage) serve(v *volume) {
 	v.follow()
 	st.step(v)
@@ -191,7 +190,7 @@ func (st *stage) step(v *volume) {
 	}
 	switch {
 	case e.attached && (!linked || r.peerLife != peer.life):
-		// The stream broke. While nothing is written the replica has everything.
+		// The stream broke. The replica stays in sync for as long as nothing is written.
 		if v.busy > 0 && (linked || st.w.now-r.silent >= int64(patience)) {
 			e.attached = false
 			v.outdate(h)
@@ -221,7 +220,7 @@ func (st *stage) step(v *volume) {
 	}
 }
 
-// interrupted ends a completion of the replica that cannot go on.
+// abortResync aborts a resync that cannot continue.
 func (st *stage) interrupted(v *volume) {
 	if r := &st.engines[v.index]; r.syncing != 0 {
 		r.syncing = 0
@@ -231,7 +230,7 @@ func (st *stage) interrupted(v *volume) {
 	}
 }
 
-// outdate asks for permission to write what the standby lacks.
+// outdate asks the core for permission to acknowledge writes that the standby lacks.
 func (v *volume) outdate(h *host) {
 	v.engine.asked = true
 	h.deliver(ha.ReplicaState{Guest: v.id, Epoch: v.engine.epoch})

@@ -7,7 +7,7 @@ import (
 	"vmctl/ha/scheduler"
 )
 
-// start carries a Start out, as soon as the lease allows.
+// start executes a Start as soon as the lease allows.
 func (s *starter) start(a scheduler.Start) {
 	st, v := s.st, s.st.w.volume(a.ID)
 	r := s.h.records[a.ID]
@@ -52,7 +52,7 @@ func (s *starter) start(a scheduler.Start) {
 	v.start(s.h, a.Epoch, deadline)
 }
 
-// takeOver is the order to resume a guest, or to keep it stopped.
+// takeOver executes a TakeOver: it hands the guest to the planner, or leaves it stopped.
 func (st *stage) takeOver(h *host, v *volume, a ha.TakeOver) {
 	done := ha.TakenOver{Guest: v.id, Epoch: a.Epoch}
 	s := st.starterOf(h)
@@ -60,7 +60,7 @@ func (st *stage) takeOver(h *host, v *volume, a ha.TakeOver) {
 		s.leases[v.id] = lease{a.Epoch, a.Deadline}
 	}
 	switch m := &h.machine[v.index]; {
-	case m.alive && m.epoch == a.Epoch: // a new agent found it running
+	case m.alive && m.epoch == a.Epoch: // a restarted agent found the guest running
 		h.soon(done, startTakes)
 	case !a.Run:
 		h.end(v)
@@ -72,7 +72,7 @@ func (st *stage) takeOver(h *host, v *volume, a ha.TakeOver) {
 	}
 }
 
-// died tells that a guest's QEMU ended by itself.
+// onCrash reports to the planner that a guest's QEMU exited unexpectedly.
 func (st *stage) died(h *host, v *volume, why string) {
 	s := st.starterOf(h)
 	if s == nil {
@@ -92,7 +92,7 @@ func (st *stage) died(h *host, v *volume, why string) {
 	})
 }
 
-// fault says why a start fails, if it does.
+// startError returns why a start fails, or "" if it succeeds.
 func (st *stage) fault(h *host, v *volume, how scheduler.How) string {
 	if text := st.broken[v.id]; text != "" && (st.brokenOn[v.id] == "" || st.brokenOn[v.id] == h.id) && (how == scheduler.Resume || !st.resumeOnly[v.id]) {
 		return text

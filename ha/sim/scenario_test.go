@@ -11,7 +11,7 @@ import (
 	"vmctl/ha/golden"
 )
 
-// folders lists the scenarios, sorted by name.
+// scenarioDirs returns the scenario directories, sorted by name.
 func folders(t *testing.T) []string {
 	t.Helper()
 	found, err := filepath.Glob("testdata/*/script")
@@ -24,10 +24,10 @@ func folders(t *testing.T) []string {
 	return found
 }
 
-// TestScenario plays every folder of testdata and compares its log word for
-// word. With -v it prints the log, with -update it writes it anew; what the
-// script expects must hold either way. A world has one goroutine: the race
-// detector sees one in eight, make sim plays all of them, twice.
+// TestScenario runs every scenario in testdata and compares its log with the golden log. With -v it
+// prints the log, and with -update it rewrites it; the script's expectations must hold either way.
+// A simulation has one goroutine, so the race detector runs only one scenario in eight. make sim
+// runs all of them, twice.
 func TestScenario(t *testing.T) {
 	step := 1
 	if underRace {
@@ -72,7 +72,8 @@ func differs(a, b string) int {
 	return len(left)
 }
 
-// TestScenarioFolders: enough of them, each well formed, and nothing besides.
+// TestScenarioFolders checks that there are enough scenarios, that each is well formed, and that
+// testdata contains nothing else.
 func TestScenarioFolders(t *testing.T) {
 	entries, err := os.ReadDir("testdata")
 	if err != nil {
@@ -106,8 +107,8 @@ func TestScenarioFolders(t *testing.T) {
 	}
 }
 
-// TestScenarioVerbsAreDescribed: whoever writes a scenario finds every word in
-// the README.
+// TestScenarioVerbsAreDescribed checks that testdata/README.md documents every verb of the script
+// language.
 func TestScenarioVerbsAreDescribed(t *testing.T) {
 	data, err := os.ReadFile("testdata/README.md")
 	if err != nil {
@@ -123,7 +124,7 @@ func TestScenarioVerbsAreDescribed(t *testing.T) {
 	}
 }
 
-// TestScenarioErrors: what is not well formed is refused, with the line.
+// TestScenarioErrors checks that a malformed script is refused, with its line number.
 func TestScenarioErrors(t *testing.T) {
 	for name, test := range map[string]struct{ script, want string }{
 		"unknown verb":   {"guest g0 on node-a\n\n1s node-a explode\n", `script:3: "1s node-a explode": there is no such verb`},
@@ -151,8 +152,8 @@ func TestScenarioErrors(t *testing.T) {
 	}
 }
 
-// TestScenarioExpectationsFail: every expectation can fail. Each line is false
-// in a calm or in a troubled world.
+// TestScenarioExpectationsFail checks that every expectation can fail. Each line is false either in
+// a healthy cluster or after a fault.
 func TestScenarioExpectationsFail(t *testing.T) {
 	const calm = "guest g0 on node-a\n5s "
 	const trouble = "mode none\nguest g0 on node-a\n1s link node-a node-b cut\n5s node-a power off\n" +

@@ -9,27 +9,27 @@ import (
 	"vmctl/ha/scheduler"
 )
 
-// moment is when a line of a script happens.
+// moment is the time at which a script line takes effect.
 type moment struct {
-	at      time.Duration // after from
+	at      time.Duration // offset from the origin
 	from    origin
-	verdict ha.Verdict // with fromVerdict
+	verdict ha.Verdict // for fromVerdict
 }
 
 type origin int
 
 const (
-	fromLast      origin = iota // the line before
-	fromBeginning               // of the story
-	fromVerdict                 // somebody's next note with it
+	fromLast      origin = iota // the previous line
+	fromBeginning               // the start of the scenario
+	fromVerdict                 // the next Note with the verdict
 )
 
-// latest bounds the wait for a verdict.
+// verdictTimeout limits the wait for a verdict.
 const latest = 10 * time.Minute
 
-// when splits the time off a line: "3s" since the beginning, "+1s" since the
-// line before, "claiming" or "claiming+1ms" since somebody next says so. Without
-// a time an expectation is about the time of the line before.
+// parseMoment splits the time off a line. "3s" counts from the start of the scenario and "+1s" from
+// the previous line. "claiming" and "claiming+1ms" count from the next Note with that verdict. An
+// expectation without a time applies at the time of the previous line.
 func when(words []string) (m moment, rest []string, timed bool, err error) {
 	word := words[0]
 	verdict, after, sum := strings.Cut(word, "+")
@@ -52,7 +52,7 @@ func when(words []string) (m moment, rest []string, timed bool, err error) {
 	return m, words[1:], true, err
 }
 
-// waitable says whether a verdict is one that a script can wait for.
+// isWaitable reports whether a script can wait for the verdict.
 func waitable(v ha.Verdict) bool {
 	switch v {
 	case ha.Asking, ha.Claiming, ha.Granted, ha.TookOver, ha.HandedOut, ha.Fencing, ha.Yielded, ha.Promoted,
@@ -62,7 +62,7 @@ func waitable(v ha.Verdict) bool {
 	return false
 }
 
-// reach plays the world up to a line's moment.
+// runUntil runs the simulation up to a line's moment.
 func (st *stage) reach(m moment) error {
 	now := time.Duration(st.w.now - st.begin)
 	switch m.from {

@@ -111,7 +111,7 @@ var userVerbs = []verb{
 	}},
 }
 
-// ask gives a node's core a request, and logs what it replies.
+// sendRequest sends a request to a node's core and logs the reply.
 func (st *stage) ask(h *host, text string, then func(ha.Reply), event func(id uint64) ha.Event) {
 	if !h.power || !h.agent {
 		st.answer(text, ha.Reply{Code: ha.CodeUnreachable, Text: fmt.Sprintf("the agent of %s does not answer", h.id)})
@@ -122,8 +122,8 @@ func (st *stage) ask(h *host, text string, then func(ha.Reply), event func(id ui
 	h.deliver(event(st.lastAsk))
 }
 
-// ownerFor is the node that answers for a guest: the first node whose agent
-// runs passes the user's request on to the owner it knows.
+// ownerFor returns the node that handles requests for a guest, or why there is none. The first node
+// with a running agent forwards the request to the owner that it knows.
 func (st *stage) ownerFor(v *volume) (*host, string) {
 	for _, h := range st.w.hosts[:nodes] {
 		if !h.running() {
@@ -141,7 +141,7 @@ func (st *stage) ownerFor(v *volume) (*host, string) {
 	return nil, "no agent answers"
 }
 
-// order is a request to a guest's owner, wherever that is.
+// sendToOwner sends a request to a guest's owner.
 func (st *stage) order(word string, v *volume, event func(id uint64) ha.Event, then func(ha.Reply)) {
 	text := fmt.Sprintf("%s %s", word, v.id)
 	h, bad := st.ownerFor(v)
@@ -152,7 +152,8 @@ func (st *stage) order(word string, v *volume, event func(id uint64) ha.Event, t
 	st.ask(h, text, then, event)
 }
 
-// end stops a guest once the core has stored that it is to be stopped.
+// killOnSuccess returns a reply handler that kills the guest once the core has stored that it
+// should stop.
 func (st *stage) end(v *volume) func(ha.Reply) {
 	h, _ := st.ownerFor(v)
 	return func(r ha.Reply) {
@@ -162,7 +163,8 @@ func (st *stage) end(v *volume) func(ha.Reply) {
 	}
 }
 
-// configure changes the cluster on one node; the other one hears of it.
+// configure changes the cluster configuration on one node. The other node learns of it from
+// heartbeats.
 func (st *stage) configure(on ha.NodeID, change func(*ha.Cluster)) {
 	h := st.host(on)
 	n := h.cluster

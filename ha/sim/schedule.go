@@ -7,7 +7,7 @@ import (
 	"vmctl/ha"
 )
 
-// mix is how often each kind is drawn.
+// faultWeights is the relative frequency with which each kind of fault is drawn.
 var mix = []struct {
 	kind Kind
 	n    int
@@ -18,10 +18,10 @@ var mix = []struct {
 	{HandOver, 5}, {Replace, 2}, {Tempt, 3}, {FailFence, 4}, {LieStore, 5}, {ClockJump, 5},
 }
 
-// fewest is how many faults a schedule strikes with, unless told otherwise.
+// minFaults is the minimum number of faults in a run, unless Options sets a length or a script.
 const fewest = 20
 
-// enough says whether a schedule is long enough.
+// isLongEnough reports whether a schedule is complete.
 func (w *world) enough(list []Fault, at time.Duration) bool {
 	if w.opt.Length > 0 {
 		return at >= w.opt.Length
@@ -29,7 +29,7 @@ func (w *world) enough(list []Fault, at time.Duration) bool {
 	return len(list) >= fewest
 }
 
-// schedule draws faults that overlap in the time scale of the protocol.
+// schedule returns random faults that overlap on the protocol's time scale.
 func (w *world) schedule(rebind bool) []Fault {
 	var list []Fault
 	at := 2 * time.Second
@@ -47,7 +47,7 @@ func (w *world) schedule(rebind bool) []Fault {
 	return list
 }
 
-// drawn says whether a kind may occur in this world.
+// isEnabled reports whether a kind of fault may occur in this run.
 func (w *world) drawn(k Kind) bool {
 	switch {
 	case w.opt.Mix != nil:
@@ -108,8 +108,8 @@ func (w *world) draw(at time.Duration, rebind bool) Fault {
 	return f
 }
 
-// promotion adds an honest operator to a schedule: one node is switched off,
-// stays off until all is well again, and the other is told to take over.
+// addPromotion adds a correct manual promotion to a schedule: one node is powered off and stays off
+// until the faults end, and an operator promotes its guests on the other node.
 func (w *world) promotion(faults []Fault) []Fault {
 	last := faults[len(faults)-1].At
 	return append(faults, Fault{

@@ -20,8 +20,7 @@ var (
 // defaultSchedules is raised by the build tag "long".
 var defaultSchedules = 2000
 
-// TestSchedules plays random fault schedules. A failing seed is played again
-// with its log.
+// TestSchedules runs random fault schedules. A failing seed is replayed with its log.
 func TestSchedules(t *testing.T) {
 	count := *schedules
 	if count == 0 {
@@ -51,12 +50,12 @@ func TestSchedules(t *testing.T) {
 	}
 }
 
-// TestSeedsThatFailedOnce plays what make soak has found.
+// TestSeedsThatFailedOnce replays the seeds with which make soak found bugs.
 func TestSeedsThatFailedOnce(t *testing.T) {
 	for _, s := range []uint64{
 		116312, // a late heartbeat brought a removed guest back
-		390457, // an order to promote whose storing failed stood after a restart: nobody was told that it may
-		775660, // a guest was made twice under one id, on both nodes: the simulated user repeated an order that was not answered yet
+		390457, // a promotion that failed to persist took effect after a restart, without warning
+		775660, // a retried create request made the same guest ID on both nodes
 	} {
 		if _, err := Run(Options{Seed: s}); err != nil {
 			t.Error(err)
@@ -64,7 +63,7 @@ func TestSeedsThatFailedOnce(t *testing.T) {
 	}
 }
 
-// exercised demands that the schedules led where the protocol is at stake.
+// checkCoverage requires that the schedules exercised every critical part of the protocol.
 func exercised(t *testing.T, s Stats) {
 	if n := s.Kinds[SetLease]; n < 10 {
 		t.Errorf("the lease's length changed only %d times", n)
@@ -87,7 +86,7 @@ func exercised(t *testing.T, s Stats) {
 	}
 }
 
-// TestReplay: the same seed gives the same run, to the last line of the log.
+// TestReplay checks that the same seed produces the same run, down to the last line of the log.
 func TestReplay(t *testing.T) {
 	var a, b bytes.Buffer
 	for _, log := range []*bytes.Buffer{&a, &b} {
@@ -100,9 +99,9 @@ func TestReplay(t *testing.T) {
 	}
 }
 
-// TestTakeoverTime: from a power cut to the order to resume, with production
-// timing. The rest of the three seconds belongs to the restore. make sim does it
-// at all these seeds, the race detector sees some.
+// TestFailoverTime checks the time from a power cut to the TakeOver action, with production timing.
+// The rest of the three-second failover budget is for the restore. make sim runs all seeds, and the
+// race detector only some.
 func TestTakeoverTime(t *testing.T) {
 	const bound = 2750 * time.Millisecond
 	seeds := uint64(200)

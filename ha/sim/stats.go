@@ -7,18 +7,19 @@ import (
 	"time"
 )
 
-// Stats count what runs went through, to show that they went through something.
+// Stats counts what happened during runs, to show that they exercised the protocol. Shots counts
+// fence operations, Handovers switchovers, and Rebinds changes of mode.
 type Stats struct {
 	Runs, Steps, Faults, FewestFaults                                          int
 	TakeOvers, Promotions, Handovers, Yields, Detached, Attached               int
 	Claims, Refusals, PersistFailures, Starts, Freezes, Rebinds, Upgrades      int
 	Checkpoints, Resumes, Restarts, GuardStops, AgentKills, Suspensions, Shots int
-	Orphans                                                                    int // orders to create that nobody confirmed
+	Orphans                                                                    int // create requests that were never confirmed
 	LongestOutage, LongestHealing                                              time.Duration
 	Kinds                                                                      map[Kind]int // faults by kind
 }
 
-// Add sums counters.
+// Add adds the counters of o to s.
 func (s *Stats) Add(o Stats) {
 	if s.Runs == 0 || o.FewestFaults < s.FewestFaults {
 		s.FewestFaults = o.FewestFaults
@@ -48,7 +49,7 @@ func (s *Stats) Add(o Stats) {
 	}
 }
 
-// Report says in a few lines what was played.
+// Report returns a summary of a few lines.
 func (s Stats) Report(violations int) string {
 	text := fmt.Sprintf("%d schedules, %d faults (at least %d each), %d steps of the cores, %d violations\n",
 		s.Runs, s.Faults, s.FewestFaults, s.Steps, violations)

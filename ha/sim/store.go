@@ -8,8 +8,8 @@ import (
 	"vmctl/ha"
 )
 
-// execute does a list of actions; a slow store interrupts it, and a crash may
-// then cut it short.
+// execute executes a list of actions. A slow store interrupts the list, and a crash may then drop
+// the rest.
 func (h *host) execute(list []ha.Action) {
 	life := h.life
 	talked := false
@@ -46,8 +46,8 @@ func (h *host) execute(list []ha.Action) {
 	}
 }
 
-// fails says whether a durable action fails. A full store keeps nothing; from
-// a broken one the write may have landed all the same.
+// persistFails reports whether a durable action fails. A full store writes nothing, but a faulty
+// store may have applied the write anyway.
 func (h *host) fails(a ha.Action) bool {
 	w := h.w
 	if h.full <= 0 && (h.broken <= 0 || !w.chance(0.7)) {
@@ -104,7 +104,7 @@ func (h *host) store(a ha.Action) {
 	}
 }
 
-// durably is what a host finds after a loss of power.
+// diskState is the state that a host finds on disk after a power loss.
 type durably struct {
 	records  map[ha.GuestID]ha.Record
 	cluster  ha.Cluster
@@ -112,9 +112,9 @@ type durably struct {
 	replicas []replica
 }
 
-// lie begins a time in which the store loses what it calls durable if the power
-// goes. For the protocol that is a voter set back to an older state, which
-// breaks the argument (see ha/DESIGN.md, Known limits): only broken worlds do it.
+// beginLossyStore starts a period in which a power loss discards writes that the store reported as
+// durable. That rolls a voter back to an older state and breaks the safety argument (see "Known
+// limits" in ha/DESIGN.md), so only runs with Options.Broken do it.
 func (h *host) lie() {
 	d := &durably{records: maps.Clone(h.records), cluster: h.cluster, boot: h.boot}
 	for _, v := range h.w.guests {
@@ -125,7 +125,7 @@ func (h *host) lie() {
 	h.lying = d
 }
 
-// forget gives a host that loses power what its store kept.
+// rollBackStore discards the writes that a lossy store drops on power loss.
 func (h *host) forget() {
 	d := h.lying
 	if d == nil {

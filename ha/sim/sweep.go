@@ -5,17 +5,17 @@ import (
 	"sync/atomic"
 )
 
-// Failure is a schedule that violated something.
+// Failure is a schedule that violated an invariant.
 type Failure struct {
 	Seed uint64
 	Err  error
 }
 
-// mostFailures ends a sweep early: five say as much as a thousand.
+// maxFailures ends a sweep early, since five failures are as informative as a thousand.
 const mostFailures = 5
 
-// Sweep plays the schedules of count seeds from the first one, several at a
-// time. The sums do not depend on the order.
+// Sweep runs the schedules of count consecutive seeds, starting at first, on several workers. The
+// totals do not depend on the order in which the runs finish.
 func Sweep(first, count uint64, workers int, options func(seed uint64) Options) (Stats, []Failure) {
 	var (
 		next  atomic.Uint64

@@ -7,50 +7,50 @@ import (
 	"vmctl/ha"
 )
 
-// volume is a guest's data and the replication engine that keeps it on two
-// hosts. Writes are numbered, never twice with the same number.
+// volume models a guest's data and the engine that replicates it between the two nodes. Every write
+// gets a unique, increasing number.
 type volume struct {
 	w        *world
 	index    int
 	id       ha.GuestID
-	names    int  // that guests in its place had after the first
-	want     bool // the user wants it running
+	names    int  // how many new IDs this slot has been given
+	want     bool // the user wants the guest running
 	exists   bool
-	level    ha.Level // wanted
-	kind     ha.Level // what level is when the user wants any protection
-	writes   uint64   // the last number given to a write
-	acked    uint64   // the newest write the guest was told is safe
-	heard    uint64   // the newest that others know of, if the guest's output is held
+	level    ha.Level // the level that the user currently wants
+	kind     ha.Level // the level when the guest is protected
+	writes   uint64   // the number of the last write
+	acked    uint64   // the newest write acknowledged to the guest
+	heard    uint64   // the newest write that clients have seen, with output buffering
 	replica  [nodes]replica
 	starting [nodes]starting
-	sequence [nodes]uint64 // of checkpoints, stored
-	numbered checkpoint    // the last one that got a number
-	boots    uint64        // counts boots of the guest
-	current  uint64        // the boot that goes on now
+	sequence [nodes]uint64 // each node's stored checkpoint counter
+	numbered checkpoint    // the last checkpoint that was numbered
+	boots    uint64        // number of guest boots
+	current  uint64        // the current boot
 	engine   engine
 	top      uint64 // highest epoch that was taken over
 	owners   map[uint64]ha.NodeID
-	manual   bool // an operator promoted it: writes may be lost
-	// revived: an operator let a former owner run on that did not know of its
-	// end, with the new owner off. What that one wrote since is not the guest's.
+	manual   bool // an operator promoted the guest, so writes may be lost
+	// revived is set when an operator let a former owner continue that did not know it had been
+	// replaced, while the new owner was off. The new owner's writes are then discarded.
 	revived bool
 	silent  int64
-	busy    float64 // how often the guest writes; an idle one stays claimable while cut off
-	// storeTrouble: a store failed in this run, so an older version may be
-	// written over a newer one that was never acted on.
+	busy    float64 // write probability; an idle guest stays claimable while isolated
+	// storeFailed is set once a store has failed in this run. An older record may then overwrite a
+	// newer one that was never acted on.
 	storeTrouble bool
 }
 
-// engine is the owner's replication, in the memory of its agent.
+// engine is the owner's replication engine, whose state lives in the agent's memory.
 type engine struct {
 	host     *host
 	life     uint64
 	epoch    uint64
 	detached bool   // writes need not reach the standby
-	attached bool   // the standby has everything
-	asked    bool   // InSync=false was said
-	inFlight bool   // a checkpoint is on its way
-	known    uint64 // the last checkpoint the standby acknowledged
+	attached bool   // the standby has every write
+	asked    bool   // InSync=false was reported
+	inFlight bool   // a checkpoint is being sent
+	known    uint64 // the last checkpoint that the standby acknowledged
 }
 
 func newVolume(w *world, index int) *volume {
@@ -71,11 +71,11 @@ func (w *world) volume(id ha.GuestID) *volume {
 	return nil
 }
 
-// takenOver makes the standby's replica the guest and says whether it goes on
-// with its memory.
+// promoteReplica makes the standby's replica the guest, and reports whether the guest resumes with
+// its memory.
 func (v *volume) takenOver(h *host, a ha.TakeOver) (machine, bool) {
 	if a.Epoch <= v.top {
-		return machine{}, false // the order is repeated; the checkpoint is used up
+		return machine{}, false // a repeated TakeOver; the checkpoint is already consumed
 	}
 	v.checkTakeOver(h, a.Epoch)
 	level := a.Level
@@ -91,13 +91,13 @@ func (v *volume) takenOver(h *host, a ha.TakeOver) (machine, bool) {
 	return m, resumed
 }
 
-// begin makes the engine of a new execution; it knows nothing of the standby.
+// resetEngine creates the engine for a new execution. It knows nothing about the standby yet.
 func (v *volume) begin(h *host, epoch uint64) {
 	v.engine = engine{host: h, life: h.life, epoch: epoch}
 }
 
-// agentStarted feeds what an agent knows about its replica, and gives a running
-// guest a new engine.
+// agentStarted reports the local replica to a newly started agent, and gives a running guest a new
+// engine.
 func (v *volume) agentStarted(h *host) {
 	if h.witness() {
 		return
@@ -111,7 +111,7 @@ func (v *volume) agentStarted(h *host) {
 	}
 }
 
-// live returns the engine's host if the engine still serves the guest.
+// activeHost returns the engine's host, or nil if the engine no longer serves the guest.
 func (v *volume) live() *host {
 	e := &v.engine
 	if e.host == nil || !e.host.running() || e.host.life != e.life {
@@ -123,7 +123,7 @@ func (v *volume) live() *host {
 	return e.host
 }
 
-// write is one guest write, replicated or not.
+// write performs one guest write, replicated or not.
 func (v *volume) write() {
 	w, e := v.w, &v.engine
 	h := v.live()
@@ -148,19 +148,19 @@ func (v *volume) write() {
 	v.acked = v.writes
 	v.replica[h.index].version = v.writes
 	h.machine[v.index].ram = v.writes
-	if e.detached { // nobody can take the guest back
+	if e.detached { // no failover can roll the guest back
 		v.heard = v.writes
 	}
 }
 
-// follows says whether the peer accepts replication from the owner of an epoch.
+// acceptsReplication reports whether the peer accepts replication from the owner of an epoch.
 func (v *volume) follows(peer *host, epoch uint64) bool {
 	r, ok := peer.records[v.id]
 	return ok && r.Epoch == epoch && r.Owner != peer.id && r.Promised == 0 && !r.Gone
 }
 
-// detached: the replica is durably outdated, so a guest may be booted or go on
-// writing without it.
+// onDetached handles ha.ReplicaDetached: the guest may now boot, or continue writing without its
+// replica.
 func (v *volume) detached(h *host, epoch uint64) {
 	e := &v.engine
 	if s := v.starting[h.index]; s.on && s.epoch == epoch {
@@ -172,8 +172,8 @@ func (v *volume) detached(h *host, epoch uint64) {
 	}
 }
 
-// resync completes the standby's replica, if both sides can, and makes the
-// first checkpoint.
+// resync brings the standby's replica in sync and commits the first checkpoint, if both nodes are
+// able to.
 func (v *volume) resync() {
 	w, e := v.w, &v.engine
 	h := v.live()
@@ -196,8 +196,7 @@ func (v *volume) resync() {
 	h.deliver(ha.ReplicaState{Guest: v.id, Epoch: e.epoch, InSync: true})
 }
 
-// serve runs the guest's writes, its checkpoints and the resynchronisation for
-// ever.
+// serve runs the guest's writes, checkpoints and resyncs until the run ends.
 func (v *volume) serve() {
 	v.follow()
 	if v.w.chance(v.busy) {
@@ -213,13 +212,13 @@ func (v *volume) serve() {
 	v.w.after(v.w.between(20*time.Millisecond, 60*time.Millisecond), v.serve)
 }
 
-// lostMemory says whether the standby has booted since the last checkpoint.
+// lostMemory reports whether the standby has rebooted since the last checkpoint.
 func (v *volume) lostMemory() bool {
 	e := &v.engine
 	return e.attached && e.host != nil && !v.replica[1-e.host.index].memory
 }
 
-// measure keeps the longest time without execution.
+// measureDowntime tracks the longest period in which the guest ran nowhere.
 func (v *volume) measure() {
 	w := v.w
 	if w.hosts[0].executes(v.index) || w.hosts[1].executes(v.index) || !v.want || !v.exists {

@@ -9,55 +9,55 @@ import (
 	"vmctl/ha"
 )
 
-// Options describe one run.
+// Options describes one run.
 type Options struct {
 	Seed   uint64
-	Guests int           // 0: one or two, by the seed
-	Length time.Duration // of the faulty part; 0: as long as twenty faults take
-	Timing ha.Timing     // zero: production's with a Script, else by the seed
-	Log    io.Writer     // nil: no log
-	Script []Fault       // nil: by the seed
-	Mode   ha.Mode       // "": by the seed
-	Quiet  bool          // no everyday loss and delay
-	Duels  bool          // only faults around the instant of a takeover
-	Mix    []Kind        // nil: all kinds
-	// Lengths: how long leases last is changed again and again.
+	Guests int           // 0 means one or two, depending on the seed
+	Length time.Duration // duration of the faults; 0 means until twenty faults were injected
+	Timing ha.Timing     // zero means the default with a Script, and random otherwise
+	Log    io.Writer     // nil disables logging
+	Script []Fault       // nil means a random schedule
+	Mode   ha.Mode       // "" means a random mode
+	Quiet  bool          // no background loss or delay
+	Duels  bool          // inject only races around a failover
+	Mix    []Kind        // fault kinds to draw; nil means all
+	// VaryLease changes the lease length repeatedly during the run.
 	Lengths bool
-	// Upgrades: some agents begin as those of a version that does not know that.
+	// Upgrades starts some agents as a release that predates configurable lease lengths.
 	Upgrades bool
-	// Careless operators give a wrong word about guests that live under leases;
-	// false: by the seed.
+	// FalseConfirm has operators falsely confirm that the peer is off, for guests that run under
+	// leases. If it is not set, the seed decides.
 	Careless bool
 
 	Broken Broken
 
-	// Prepare functions see every core right after it was made.
+	// Prepare and PrepareWitness are called with every newly created Core and Witness.
 	Prepare        func(*ha.Core)
 	PrepareWitness func(*ha.Witness)
 }
 
-// BySeed is what a sweep plays: in every fourth schedule the lease's length changes, in
-// every eighth some agents are upgraded meanwhile.
+// OptionsForSeed returns the options that a sweep uses. The lease length changes in every fourth
+// schedule, and in every eighth some agents are also upgraded.
 func BySeed(seed uint64) Options {
 	return Options{Seed: seed, Lengths: seed%4 == 3, Upgrades: seed%8 == 7}
 }
 
-// Broken breaks what the protocol rests on, to show that the checks can fail.
+// Broken violates assumptions of the protocol or the engine, to prove that the checks can fail.
 type Broken struct {
-	NoGuard         bool // the agent enforces deadlines, so a paused one does not
+	NoGuard         bool // the agent enforces deadlines, so a paused agent enforces none
 	ForgetfulVoter  bool // a restarted witness has lost its records
-	BothStopped     bool // guard and agent of a host may be stopped together
-	LateGuard       bool // after a suspension the guest runs before its guard does
-	LyingStore      bool // stores lose what they called durable when the power goes
-	WildClock       bool // clocks jump forward on their own
-	TornCheckpoint  bool // a checkpoint counts before all of it is there
-	EarlyOutput     bool // what the guest sends leaves as its checkpoint does, before the standby has that
-	MixedCheckpoint bool // memory is loaded, the disks are not rolled back to it
-	ReusedNumber    bool // the number of a checkpoint is not stored before its use
-	SilentBoot      bool // a guest is booted from its disks before the replica is outdated
+	BothStopped     bool // a host's guard and agent may be stopped together
+	LateGuard       bool // after a suspension, the guest runs before its guard does
+	LyingStore      bool // stores lose durable writes on power loss
+	WildClock       bool // clocks jump forward independently
+	TornCheckpoint  bool // a checkpoint counts before it has fully arrived
+	EarlyOutput     bool // output is released when a checkpoint is sent, not when it is acknowledged
+	MixedCheckpoint bool // memory is restored, but the disks are not rolled back to match
+	ReusedNumber    bool // a checkpoint's number is not stored before use
+	SilentBoot      bool // a guest boots before its replica is marked outdated
 }
 
-// world is one run. Times are global nanoseconds unless called local.
+// world is the state of one run. Times are global nanoseconds unless they are called local.
 type world struct {
 	opt      Options
 	rng      *rand.Rand
@@ -65,26 +65,27 @@ type world struct {
 	now      int64
 	queue    Queue
 	serial   uint64
-	hosts    []*host // 0, 1: nodes; the rest: witnesses
+	hosts    []*host // 0 and 1 are the nodes; the rest are witnesses
 	net      network
 	guests   []*volume
-	attempts []attempt           // to create guests, by number
-	orphans  []ha.GuestID        // of attempts without a good answer
-	removed  map[ha.GuestID]bool // every voter that could revive it knows
+	attempts []attempt           // create attempts, by number
+	orphans  []ha.GuestID        // guests of unconfirmed create attempts
+	removed  map[ha.GuestID]bool // guests whose removal every voter knows
 	stats    Stats
 	fail     error
-	gen      uint64 // of the cluster configuration
-	calm     bool   // the faults are over
-	// careless: operators give a wrong word about guests that live under leases,
-	// and change nothing about those.
+	gen      uint64 // the latest cluster configuration generation
+	calm     bool   // the faults have ended
+	// falseConfirm is set if operators falsely confirm that the peer is off, for guests that run
+	// under leases. Such a run never changes the mode or unprotects a guest.
 	careless bool
 
-	scripted *script // nothing is left to chance, and somebody looks on
+	scripted *script // set for a scenario, which has no randomness
 }
 
-// script is what a scenario puts in the place of chance.
+// scenarioHooks are the callbacks with which a scenario observes the run and replaces random
+// behaviour.
 type script struct {
-	seen  func(*host, ha.Action) // about to be executed
+	seen  func(*host, ha.Action) // called before an action is executed
 	take  func(*host, *volume, ha.TakeOver)
 	shoot func(*host, ha.Fence)
 }
@@ -94,7 +95,7 @@ const (
 	witnesses = 2
 )
 
-// Run plays one schedule. The error is the first violation.
+// Run runs one schedule. The error is the first violation.
 func Run(opt Options) (Stats, error) {
 	w := newWorld(opt)
 	w.play()
@@ -120,7 +121,7 @@ func (w *world) violate(format string, args ...any) {
 	}
 }
 
-// chance is true with probability p; in a script, what is likely is so.
+// chance returns true with probability p. In a scenario it returns whether p exceeds one half.
 func (w *world) chance(p float64) bool {
 	if w.scripted != nil {
 		return p > 0.5
@@ -128,7 +129,7 @@ func (w *world) chance(p float64) bool {
 	return p > 0 && w.rng.Float64() < p
 }
 
-// between draws a duration in nanoseconds; in a script it is the longest.
+// between returns a random duration in nanoseconds. In a scenario it returns hi.
 func (w *world) between(lo, hi time.Duration) int64 {
 	if w.scripted != nil {
 		return int64(hi)
@@ -141,7 +142,7 @@ func (w *world) after(d int64, run func()) {
 	w.queue.Push(Entry{At: w.now + d, Serial: w.serial, Run: run})
 }
 
-// until plays the queue up to a time or the first violation.
+// until runs the queued events up to a time or to the first violation.
 func (w *world) until(end int64) {
 	for w.fail == nil && len(w.queue) > 0 && w.queue[0].At <= end {
 		e := w.queue.Pop()

@@ -1,8 +1,8 @@
-// Command soak plays many fault schedules over the production cores, block by
-// block over all processors, and prints what they went through. It can be
-// interrupted: what is done is in the state file, and -resume goes on there.
+// Command soak runs many fault schedules over the production cores, in blocks and on all CPUs, and
+// prints their statistics. It can be interrupted: the state file records the progress, and -resume
+// continues from there.
 //
 //	go run ./ha/sim/soak -count 1000000 -state .cache/soak.json -resume
 //
-// Only resume with the same sources: sums over different ones prove nothing.
+// Resume only with the same sources, because totals across different versions prove nothing.
 package main

@@ -16,14 +16,14 @@ import (
 	"vmctl/ha/sim"
 )
 
-// state is what has been played.
+// state is the progress of a soak run, as stored in the state file.
 type state struct {
 	From, Next uint64
 	Busy       time.Duration
 	Stats      sim.Stats
 }
 
-// block is how many schedules are played between two looks at the state file.
+// blockSize is how many schedules run between two saves of the state file.
 const block = 1000
 
 func main() {
