@@ -18,8 +18,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestPlaybook makes a pair, its witness and a protected guest, and changes that. No second run
-// changes anything, by Ansible's word and by the agents' own events.
+// TestPlaybook checks that a playbook creates a cluster, its witness and a protected guest, and
+// then reconfigures the guest. Every play must be idempotent: a second run changes nothing,
+// according to both Ansible and the agents' events.
 func TestPlaybook(t *testing.T) {
 	ctx, dir, must := t.Context(), t.TempDir(), func(err error) {
 		t.Helper()
@@ -58,7 +59,7 @@ func TestPlaybook(t *testing.T) {
 			t.Fatalf("%s: %v\n%s", line[0], err, out)
 		}
 	}
-	// done are the events of what users do.
+	// changeEvents returns the kinds of the events that record user-initiated changes.
 	done := func() (kinds []string) {
 		for _, h := range []*lab.Host{l.A, l.B} {
 			must(h.API().Events(ctx, api.EventFilter{}, func(e api.Event) error {
@@ -94,7 +95,7 @@ func TestPlaybook(t *testing.T) {
 		t.Fatalf("%+v, %v", status.Cluster, err)
 	}
 
-	_, err = l.A.CLI(ctx, "migrate", lab.GuestName) // the play asks a, wherever the guest is
+	_, err = l.A.CLI(ctx, "migrate", lab.GuestName) // the play always talks to a, whichever node owns the guest
 	must(err)
 	twice("-t", "guest", "-e", `{"pinned": true}`)
 	twice("-t", "guest", "-e", `{"state": "stopped", "memory": "160M", "more": [{"size": "2M"}]}`)

@@ -1,3 +1,3 @@
-// Package ansible runs the collection of packaging/ansible against the hosts of a lab. It needs
-// ansible-core, and is `make test-ansible`.
+// Package ansible tests the Ansible collection in packaging/ansible against the hosts of a lab. It
+// needs ansible-core; `make test-ansible` runs it.
 package ansible

@@ -26,10 +26,10 @@ var (
 	from   = flag.Int("chaos.from", 1, "leave out the batches of faults before this one")
 )
 
-// diskSize is the room a host has for its state, and again for memory.
+// diskSize is the size of each host's state file system, and also of its RAM directory.
 const diskSize = 512 << 20
 
-// chaos is one run.
+// chaos holds the state of one test run.
 type chaos struct {
 	*lab.Lab
 	t        *testing.T
@@ -38,18 +38,18 @@ type chaos struct {
 	hosts    map[string]*power
 	began    time.Time
 	judge    judge
-	files    map[bool][]string // what an owner and a standby have, as it was at first
+	files    map[bool][]string // baseline file lists of the owner (true) and the standby (false)
 
 	claims claims
 
 	mu     sync.Mutex
 	log    []string
 	causes []cause
-	batch  map[string]bool // kinds of the batch that did something
+	batch  map[string]bool // fault kinds that took effect in the current batch
 	done   map[string]int
 }
 
-// say notes a line of the fault log.
+// logf prints a timestamped line and appends it to the fault log.
 func (c *chaos) say(format string, args ...any) {
 	line := fmt.Sprintf("%s %7.2f s  %s", time.Now().Format("15:04:05.000"), time.Since(c.began).Seconds(), fmt.Sprintf(format, args...))
 	c.mu.Lock()
@@ -94,7 +94,7 @@ func TestChaos(t *testing.T) {
 	c.say("%s", c.sum())
 }
 
-// build makes lab, cluster and guest.
+// setUp creates the lab, the cluster and the protected guest.
 func (c *chaos) build() {
 	t, ctx := c.t, c.t.Context()
 	root, err := filepath.Abs("../../..")
@@ -147,13 +147,13 @@ func (c *chaos) must(err error) {
 	}
 }
 
-// wrong notes what must not be and lets the run end after this batch.
+// violationf reports a violated invariant. The run ends after the current batch.
 func (c *chaos) wrong(format string, args ...any) {
 	c.say("WRONG: "+format, args...)
 	c.t.Errorf(format, args...)
 }
 
-// finish stops the guest and looks at its disk, here and on the peer.
+// finish stops the guest and verifies its disk on the owner and on the peer.
 func (c *chaos) finish() {
 	ctx := c.t.Context()
 	v, err := c.A.Show(ctx)
@@ -169,7 +169,8 @@ func (c *chaos) finish() {
 	c.say("disk of the replica: %s", report)
 }
 
-// keep saves what a person needs to find out.
+// saveLogs copies the fault log and the hosts' logs and events to a directory that outlives the
+// test.
 func (c *chaos) keep() {
 	dir, err := os.MkdirTemp("", fmt.Sprintf("vmctl-chaos-%d-", *seed))
 	if err != nil {

@@ -15,10 +15,10 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// wellWithin is how long after the last fault everything must be well again.
+// recoveryTimeout is the time after the last fault within which the cluster must be healthy again.
 const wellWithin = 60 * time.Second
 
-// heal ends all faults that have not ended by themselves.
+// heal ends all faults that are still active.
 func (c *chaos) heal() {
 	ctx := c.t.Context()
 	for _, h := range c.hosts {
@@ -27,7 +27,8 @@ func (c *chaos) heal() {
 	c.must(c.Heal(ctx))
 }
 
-// check waits until all is well and judges what was seen meanwhile.
+// check waits until the cluster is healthy, and then checks the invariants against what was
+// recorded during the batch.
 func (c *chaos) check() {
 	ctx := c.t.Context()
 	healed := time.Now()
@@ -54,7 +55,8 @@ func (c *chaos) check() {
 	}
 }
 
-// readDisks looks at the guest's disk where it runs, as it is at one instant.
+// verifyRunningDisk verifies a point-in-time copy of the guest's disk on the host that runs the
+// guest.
 func (c *chaos) readDisks() {
 	_, node, _ := c.recorder.Last()
 	found, err := c.hosts[node].VerifyRunning(c.t.Context(), c.vm.UUID)
@@ -65,7 +67,9 @@ func (c *chaos) readDisks() {
 	c.say("    %s", found)
 }
 
-// well says what is not as it should be when nothing is wrong around.
+// checkHealthy returns an error unless the cluster is fully healthy: both nodes agree on the owner,
+// the replica has synced since the given time, no alarm is active, the guest is alive and nothing
+// has leaked. It also ends any leftover maintenance mode.
 func (c *chaos) well(ctx context.Context, since time.Time) error {
 	views := map[string]api.Status{}
 	for _, h := range []*lab.Host{c.A, c.B} {
@@ -115,8 +119,9 @@ func (c *chaos) well(ctx context.Context, since time.Time) error {
 	return errors.Join(c.tidy(ctx, owner, true), c.tidy(ctx, standby, false))
 }
 
-// wish makes the guest run again where the faults included a user's command, or
-// a full disk, that it stands still for. Where they did not it is an error.
+// resumeIfExpected starts or unpauses the guest if the batch included a stop, a pause or a full
+// disk that explains its state. Otherwise it does nothing, and checkHealthy reports the guest as an
+// error.
 func (c *chaos) wish(ctx context.Context, owner *lab.Host, v api.VM) error {
 	c.mu.Lock()
 	paused, stopped := c.batch["pause"] || c.batch["full-disk"], c.batch["stop"]
@@ -135,13 +140,14 @@ func (c *chaos) wish(ctx context.Context, owner *lab.Host, v api.VM) error {
 	return err
 }
 
-// tidy says what a host has that it should not have, or lacks.
+// checkResources returns an error if h has unexpected or missing processes or tap devices, or
+// unexpected files.
 func (c *chaos) tidy(ctx context.Context, h *lab.Host, owner bool) error {
 	list, err := h.Processes(ctx)
 	if err != nil {
 		return err
 	}
-	want := []string{"guard", "node", "qemu"} // the guest's, or its standby's
+	want := []string{"guard", "node", "qemu"} // the guest's QEMU or the standby QEMU
 	if h.Waits(ctx, c.vm.UUID) == owner {
 		return fmt.Errorf("the guest's QEMU on %s (owner: %v) waits to take it: %v", h.Name, owner, !owner)
 	}
@@ -170,12 +176,13 @@ func (c *chaos) tidy(ctx context.Context, h *lab.Host, owner bool) error {
 	return c.sameFiles(h, owner)
 }
 
-// judge remembers up to where the guest's boots were judged.
+// bootChecker checks that every boot of the guest had a cause. seen is the number of stints already
+// checked.
 type judge struct{ seen int }
 
-// boots says which boots of the guest had no cause. The hosts take turns with
-// the same token; a new token is a boot, which needs something that ended the
-// guest: on the host that had it, or, if it is another one now, on that.
+// unexplainedBoots returns a violation for each new boot that had no cause. The guest keeps its
+// token when it resumes on another host, so a new token means a boot. A boot requires a fault that
+// terminated the guest, either on its previous host or on the host that runs it now.
 func (j *judge) boots(stints []lab.Stint, causes []cause, started func(node string, from, to time.Time) bool) (wrong []string) {
 	for i := max(j.seen, 1); i < len(stints); i++ {
 		before, now := stints[i-1], stints[i]
@@ -185,8 +192,9 @@ func (j *judge) boots(stints []lab.Stint, causes []cause, started func(node stri
 		found := slices.ContainsFunc(causes, func(k cause) bool {
 			return (k.host == now.Node || k.host == "") && k.at.After(before.Last.Add(-time.Second)) && k.at.Before(now.First)
 		}) || slices.ContainsFunc(causes, func(k cause) bool {
-			// Ended where it was, booted there, taken over before its first word. What
-			// has lost its power is taken over as it was, unless it was seen to boot.
+			// The guest may have been terminated and rebooted on its previous host, and then failed
+			// over before it sent its first record. A power cut explains this only if that host
+			// logged a boot; otherwise the guest should have resumed.
 			return k.host == before.Node && k.at.After(before.Last.Add(-time.Second)) && k.at.Before(now.First) &&
 				(k.kind != "power-cut" || started(before.Node, k.at, now.First))
 		})
@@ -199,7 +207,7 @@ func (j *judge) boots(stints []lab.Stint, causes []cause, started func(node stri
 	return wrong
 }
 
-// startedOn says whether a host's agent has told that it booted the guest in a time.
+// hasBootedOn reports whether the agent of node logged a boot of the guest between from and to.
 func (c *chaos) startedOn(node string, from, to time.Time) bool {
 	log, err := os.ReadFile(c.hosts[node].LogFile())
 	if err != nil {
@@ -217,7 +225,7 @@ func (c *chaos) startedOn(node string, from, to time.Time) bool {
 	return false
 }
 
-// short takes what differs from run to run out of a file's name.
+// normalizePath replaces the guest's UUID in path, because the UUID differs from run to run.
 func (c *chaos) short(path string) string {
 	return strings.ReplaceAll(strings.ReplaceAll(path, c.vm.UUID, "UUID"), c.vm.UUID[:8], "UUID8")
 }

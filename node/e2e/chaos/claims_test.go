@@ -12,27 +12,27 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// claims are what the nodes say of themselves, as a user would see it: who runs
-// the guest under which epoch, and which checkpoints the peer has committed.
+// claims records what the nodes report through the API, as a user would see it: which node runs the
+// guest in which epoch, and which checkpoints the peer has committed.
 type claims struct {
 	mu     sync.Mutex
-	owners map[uint64]string // of epochs
-	saved  []saved           // in order of the reports
-	judged int               // stints
+	owners map[uint64]string // node name by epoch
+	saved  []saved           // in the order they were reported
+	judged int               // number of stints already checked
 	wrong  []string
 }
 
-// saved is a checkpoint as its owner reported it.
+// reportedCheckpoint is a checkpoint as the owner reported it.
 type saved struct {
 	node            string
 	epoch, sequence uint64
 	taken, reported time.Time
 }
 
-// claimsEvery is how often the nodes are asked.
+// claimsInterval is how often the nodes are polled.
 const claimsEvery = 250 * time.Millisecond
 
-// watchClaims asks both nodes until ctx ends.
+// watchClaims polls both nodes until ctx is done.
 func (c *chaos) watchClaims(ctx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
@@ -63,7 +63,7 @@ func (c *chaos) watchClaims(ctx context.Context) {
 	}
 }
 
-// note takes one report of a node that says it runs the guest.
+// record stores one report from a node that claims to run the guest.
 func (l *claims) note(s saved) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -79,15 +79,15 @@ func (l *claims) note(s saved) {
 	}
 }
 
-// judge says which of the guest's new stints began with less than the last
-// checkpoint reported before it, and which claims cannot be.
+// check returns the violations since the last call: an epoch that both nodes claimed, or a guest
+// that resumed from a state older than a checkpoint reported before the resume.
 func (l *claims) judge(stints []lab.Stint, counterAt func(time.Time) uint64) (wrong []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := max(l.judged, 1); i < len(stints); i++ {
 		before, now := stints[i-1], stints[i]
 		if before.Token != now.Token {
-			continue // booted anew
+			continue // the guest rebooted
 		}
 		for _, s := range l.saved {
 			if s.taken.Before(before.First) || s.reported.After(now.First) {
@@ -105,7 +105,7 @@ func (l *claims) judge(stints []lab.Stint, counterAt func(time.Time) uint64) (wr
 	return wrong
 }
 
-// sum counts what was watched.
+// summary returns the statistics of the run.
 func (c *chaos) sum() string {
 	resumed, booted := 0, 0
 	stints := c.recorder.Stints()
@@ -122,7 +122,7 @@ func (c *chaos) sum() string {
 		c.recorder.Records(), resumed, booted, len(c.claims.owners), len(c.claims.saved))
 }
 
-// A judge that cannot find fault proves nothing.
+// TestClaimsCheck proves that claims.check detects violations, and reports each only once.
 func TestClaimsAreJudged(t *testing.T) {
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
 	stints := []lab.Stint{

@@ -1,8 +1,8 @@
-// Package chaos throws random faults, often two at once, at two hosts, a witness
-// and a guest, and proves from outside that the guest never runs twice, never
-// breaks, boots anew only with cause, and is well again once the faults are over.
+// Package chaos injects random, often overlapping faults into two hosts, a witness and a guest. It
+// verifies from the outside that the guest never runs on both hosts (split brain), is never
+// corrupted, reboots only with cause, and recovers once the faults have ended.
 //
-// It must not reach into the product's packages for what a user could not see.
-// A seed gives the same faults with the same gaps; what the processes do
-// meanwhile is theirs. A failing run keeps its logs and names where.
+// The test is a black box: it must not use the product's packages to see what a user could not. A
+// seed determines the faults and the gaps between them, but not the timing of the processes under
+// test. A failing run saves its logs and prints their location.
 package chaos

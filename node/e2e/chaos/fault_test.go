@@ -8,31 +8,32 @@ import (
 	"time"
 )
 
-// fault is one thing that goes wrong, with what ends it.
+// fault is one scheduled failure.
 type fault struct {
 	kind  string
-	host  string        // o, the owner of the moment, s, the other, or w; then a, b or w
-	gap   time.Duration // from the one before
-	lasts time.Duration // until it is ended
+	host  string        // o (current owner), s (standby) or w (witness); resolved to a, b or w on injection
+	gap   time.Duration // delay after the start of the previous fault
+	lasts time.Duration // time until the fault is ended
 }
 
 func (f fault) String() string {
 	return fmt.Sprintf("%s on %s, ended after %v", f.kind, f.host, f.lasts.Round(time.Millisecond))
 }
 
-// kinds are all faults. Hosts are drawn from where.
+// faultKinds lists all kinds of fault. The target is a random letter of targets, so repeating a
+// letter makes that role more likely.
 var kinds = []struct {
 	name   string
 	weight int
 	where  string
-	bound  time.Duration // longest; the shortest is a tenth of it
+	bound  time.Duration // the minimum is a tenth of this
 }{
 	{"kill-agent", 3, "oos", 6 * time.Second},
 	{"stop-agent", 3, "oos", 6 * time.Second},
 	{"restart-agent", 2, "oos", time.Second},
 	{"kill-guard", 1, "oooos", 0},
-	// Nothing but the guard enforces a lease: stopped for longer than the margin
-	// of the takeover it must not coincide with a cut. See exclusive.
+	// Only the guard enforces a lease, so a guard that is stopped for longer than the failover
+	// safety margin must not coincide with a partition. See isExclusive.
 	{"stop-guard", 1, "oooos", 3 * time.Second},
 	{"kill-qemu", 1, "oooos", 0},
 	{"stop-qemu", 2, "oooos", 5 * time.Second},
@@ -52,14 +53,14 @@ var kinds = []struct {
 	{"maintenance", 2, "oos", 6 * time.Second},
 }
 
-// exclusive faults come alone: the product says that it does not cover them
-// together with others.
+// isExclusive reports whether a fault of this kind must be alone in its batch, because vmctl does
+// not claim to tolerate it in combination with other faults.
 func exclusive(kind string) bool { return kind == "stop-guard" }
 
-// longestGap is the longest time between the beginnings of two faults.
+// maxGap is the longest time between the starts of two consecutive faults.
 const longestGap = 4 * time.Second
 
-// schedule draws faults.
+// schedule generates random faults from a seed.
 type schedule struct{ *rand.Rand }
 
 func newSchedule(seed uint64) schedule { return schedule{rand.New(rand.NewPCG(seed, 1))} }
@@ -84,7 +85,7 @@ func (s schedule) next() fault {
 	return fault{}
 }
 
-// batch draws up to n faults that are healed together.
+// batch returns up to n faults that are injected and then healed together.
 func (s schedule) batch(n int) (faults []fault) {
 	for range min(n, 2+s.IntN(4)) {
 		f := s.next()

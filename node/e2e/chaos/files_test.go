@@ -13,8 +13,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// sameFiles says which files a host has of the guest that an owner, or a
-// standby, does not need.
+// checkFiles returns an error if h has a file of the guest that its role (owner or standby) does
+// not need. The first call for each role records the baseline.
 func (c *chaos) sameFiles(h *lab.Host, owner bool) error {
 	have, err := c.guestFiles(h)
 	if err != nil {
@@ -39,28 +39,30 @@ func (c *chaos) sameFiles(h *lab.Host, owner bool) error {
 	return nil
 }
 
-// mayBe are files that tell of the past and stay.
+// optionalFiles may exist in addition to the baseline. They are harmless remains of earlier
+// activity.
 var mayBe = []string{
 	"s/guests/UUID/exit.json", "s/guests/UUID/serial.log", "s/guests/UUID/qemu.log", "s/guests/UUID/sequence",
 	"s/guests/UUID/ledger", "s/guests/UUID/activity.log", "r/g/UUID8/watch.sock",
-	"s/guests/UUID/exit.json.new", // of a guard that was killed over it: the next one's takes its place
-	"s/guests/UUID/guest.json",    // written every few seconds: the first look may have come before
-	"r/g/UUID8/guard.sock.lock",   // a lock's file must not be removed while another may wait for it
-	"/UUID-N-N.undo",              // the way back to the checkpoint before, kept when few pages changed
-	// Of the replica that was resumed: the next owner's first stream removes it.
+	"s/guests/UUID/exit.json.new", // left by a guard killed while writing it; the next guard replaces it
+	"s/guests/UUID/guest.json",    // written every few seconds, so the baseline may predate it
+	"r/g/UUID8/guard.sock.lock",   // a lock file is never removed, as another process may be waiting on it
+	"/UUID-N-N.undo",              // undo data for the previous checkpoint, retained if few pages changed
+	// These remain of a replica that was resumed. The first stream from the next owner removes
+	// them.
 	"s/guests/UUID/disks/disk0.raw.undo/N.seg", "s/guests/UUID/replica/checkpoint", "s/guests/UUID/replica/lock", "/UUID-N-N.ram",
 }
 
-// number is an epoch or a sequence in the name of a file.
+// hexNumberRE matches an epoch or a sequence number in a file name.
 var number = regexp.MustCompile(`[0-9a-f]{16}`)
 
-// guestFiles lists what the host has of the guest, but the disks that it kept
-// on purpose.
+// guestFiles returns the sorted, normalized names of the guest's files on h. It omits diverged
+// disks, which are retained on purpose.
 func (c *chaos) guestFiles(h *lab.Host) (list []string, err error) {
 	for _, root := range []string{filepath.Join(h.StateDir(), "guests"), filepath.Join(h.Dir(), "r", "g"), h.RAMDir()} {
 		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() {
-				return nil // it may be going at this moment
+				return nil // the file may just have been removed
 			}
 			name := strings.TrimPrefix(strings.TrimPrefix(path, h.Dir()+"/"), h.RAMDir())
 			name = number.ReplaceAllString(c.short(name), "N")

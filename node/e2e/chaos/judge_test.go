@@ -9,7 +9,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// A judge that lets everything pass proves nothing, nor one that lets nothing.
+// TestUnexplainedBoots proves that bootChecker flags boots without a cause and accepts all others.
 func TestBootsAreJudged(t *testing.T) {
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
 	on := func(node, token string, first, last int) lab.Stint {
@@ -31,7 +31,7 @@ func TestBootsAreJudged(t *testing.T) {
 		"a user's stop, asked for anywhere":             {[]lab.Stint{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []cause{{at(10), "", "stop"}}, 0},
 	} {
 		var j judge
-		started := func(node string, from, to time.Time) bool { // as the hosts tell it: at 11, if at all
+		started := func(node string, from, to time.Time) bool { // only one case has a logged boot, at second 11
 			return name == "power lost here twice, booted here in between" && node == "a" && from.Before(at(11)) && to.After(at(11))
 		}
 		if wrong := j.boots(test.stints, test.causes, started); len(wrong) != test.wrong {

@@ -11,23 +11,23 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// power is one host's switch, and what systemd is on a real one: it starts the
-// agent again whenever it has ended.
+// supervisedHost is a lab host with a power switch and a stand-in for systemd, which restarts the
+// agent whenever it exits.
 type power struct {
 	*lab.Host
 	log func(string, ...any)
 
 	mu      sync.Mutex
 	on      bool
-	holdOff time.Time // no start of the agent before
-	meant   bool      // the agent's end was ours
-	deaths  int       // ends that were not ours
+	holdOff time.Time // the agent is not started before this time
+	meant   bool      // the agent's exit was caused by the test, or is already counted
+	deaths  int       // exits that the test did not cause
 }
 
-// restartAfter is RestartSec of the packaged unit.
+// restartDelay matches RestartSec of the packaged systemd unit.
 const restartAfter = 200 * time.Millisecond
 
-// supervise starts the agent again until ctx ends.
+// supervise restarts the agent whenever it exits, until ctx is done.
 func (p *power) supervise(ctx context.Context) {
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
@@ -67,7 +67,8 @@ func (p *power) look() {
 	p.meant = false
 }
 
-// end ends the agent by a signal; it is not started again before down is over.
+// killAgent sends a signal to the agent and delays its restart by at least downtime. It reports
+// whether the signal was sent.
 func (p *power) end(s syscall.Signal, down time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -81,7 +82,7 @@ func (p *power) end(s syscall.Signal, down time.Duration) bool {
 	return true
 }
 
-// cut takes the power away.
+// cutPower cuts the host's power and reports whether the host was on.
 func (p *power) cut(ctx context.Context) (bool, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -92,7 +93,7 @@ func (p *power) cut(ctx context.Context) (bool, error) {
 	return true, p.PowerCut(ctx)
 }
 
-// back gives it back; the supervisor starts the agent.
+// restorePower powers the host on again; supervise then starts the agent.
 func (p *power) back(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -103,8 +104,8 @@ func (p *power) back(ctx context.Context) error {
 	return p.Plug(ctx)
 }
 
-// signal sends a signal to one kind of process of the guest here and returns
-// the process it went to, 0 if there is none.
+// signalProcess sends a signal to the host's process of the given kind, such as "qemu" or "guard".
+// It returns the PID, or 0 if there is no such process.
 func (p *power) signal(ctx context.Context, what string, s syscall.Signal) int {
 	list, err := p.Processes(ctx)
 	if err != nil {

@@ -12,14 +12,14 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// cause is something that ended the guest on a host, so that it may boot anew.
+// bootCause is a fault that may have terminated the guest, and so justifies a reboot.
 type cause struct {
 	at   time.Time
-	host string // where it can have ended the guest; empty: wherever that was
+	host string // the host on which the guest may have been terminated; "" means any
 	kind string
 }
 
-// throw brings a batch of faults about and waits until each has been ended.
+// injectBatch injects batch number n and waits until each of its faults has run for its duration.
 func (c *chaos) throw(n int, faults []fault) {
 	c.mu.Lock()
 	clear(c.batch)
@@ -46,7 +46,8 @@ func (c *chaos) throw(n int, faults []fault) {
 	tasks.Wait()
 }
 
-// hostOf says which host has a role now, as the network sees it.
+// resolveHost returns the name of the host that currently has the role, judging by where the
+// guest's network traffic comes from.
 func (c *chaos) hostOf(role string) string {
 	_, node, _ := c.recorder.Last()
 	switch {
@@ -58,19 +59,19 @@ func (c *chaos) hostOf(role string) string {
 	return role
 }
 
-// ended notes a cause for a boot.
+// recordBootCause records that f may have terminated the guest just now.
 func (c *chaos) ended(f fault) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	k := cause{at: time.Now(), host: f.host, kind: f.kind}
 	if k.kind == "stop" {
-		k.host = "" // whichever node is asked passes it on to the owner
+		k.host = "" // either node forwards the command to the owner
 	}
 	c.causes = append(c.causes, k)
 }
 
-// inject brings one fault about and ends it. It says whether there was anything
-// to hit.
+// inject starts one fault and ends it after its duration. It reports whether the fault found a
+// target.
 func (c *chaos) inject(ctx context.Context, f fault) (hit bool, err error) {
 	c.say("  %v", f)
 	h := c.hosts[f.host]
@@ -106,7 +107,7 @@ func (c *chaos) inject(ctx context.Context, f fault) (hit bool, err error) {
 	return c.environment(ctx, h, f)
 }
 
-// environment is what goes wrong around the processes.
+// injectEnvironmentFault injects a network fault, or fills the host's disk or RAM directory.
 func (c *chaos) environment(ctx context.Context, h *power, f fault) (bool, error) {
 	peer := map[string]*lab.Host{"a": c.B, "b": c.A}[f.host]
 	begin, end := map[string]func() error{
@@ -123,7 +124,7 @@ func (c *chaos) environment(ctx context.Context, h *power, f fault) (bool, error
 		"full-ram":  h.Free,
 	}[f.kind]
 	if f.kind == "full-ram" {
-		c.ended(f) // a guest that needs a page of memory then is killed by the kernel
+		c.ended(f) // the kernel kills a guest that needs a new page meanwhile
 		defer c.ended(f)
 	}
 	if begin == nil {
@@ -134,12 +135,12 @@ func (c *chaos) environment(ctx context.Context, h *power, f fault) (bool, error
 	}
 	time.Sleep(f.lasts)
 	if end == nil {
-		return true, nil // heal lets packets through again
+		return true, nil // heal removes the packet filter later
 	}
 	return true, end()
 }
 
-// plug puts a cable back unless the host has no power.
+// plug reconnects the host's cable, unless the host is powered off.
 func (c *chaos) plug(ctx context.Context, h *power) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -149,7 +150,8 @@ func (c *chaos) plug(ctx context.Context, h *power) error {
 	return h.Plug(ctx)
 }
 
-// suspend stops a process and lets it go on.
+// suspend stops a process with SIGSTOP for the fault's duration. It reports whether the process
+// existed.
 func (c *chaos) suspend(ctx context.Context, h *power, what string, f fault) bool {
 	pid := h.signal(ctx, what, syscall.SIGSTOP)
 	if pid == 0 {
@@ -157,16 +159,18 @@ func (c *chaos) suspend(ctx context.Context, h *power, what string, f fault) boo
 	}
 	time.Sleep(f.lasts)
 	if what == "qemu" && h.Frozen(ctx, c.vm.UUID) {
-		// A QEMU that hung would stay stopped now: its guard has a stop of its own on it,
-		// which the end of this one would undo for a moment, on a host that may not run it.
+		// The guard has frozen the guest with a SIGSTOP of its own, so a QEMU that had really hung
+		// would stay stopped now. SIGCONT would briefly undo the freeze on a host that is not
+		// allowed to run the guest.
 		c.say("    the guest is frozen: left to its guard")
 		return true
 	}
-	_ = syscall.Kill(pid, syscall.SIGCONT) // it may be gone
+	_ = syscall.Kill(pid, syscall.SIGCONT) // the process may have exited
 	return true
 }
 
-// operate is a user at work, who is told what cannot be done.
+// runUserCommands pauses and unpauses, or stops and starts, the guest through the CLI. A refused
+// command is logged and is not a violation.
 func (c *chaos) operate(ctx context.Context, h *power, f fault) bool {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -177,13 +181,13 @@ func (c *chaos) operate(ctx context.Context, h *power, f fault) bool {
 	}
 	_, err := h.CLI(ctx, append([]string{"vm", verbs[0], lab.GuestName}, args...)...)
 	if f.kind == "stop" {
-		c.ended(f) // it may have gone on until now
+		c.ended(f) // the guest may have run until now
 	}
 	if err != nil {
 		c.say("    refused: %v", err)
 	}
 	c.mu.Lock()
-	c.batch[f.kind] = true // a command that failed may have been carried out
+	c.batch[f.kind] = true // a command that failed may still have taken effect
 	c.mu.Unlock()
 	time.Sleep(f.lasts)
 	if _, err := h.CLI(ctx, "vm", verbs[1], lab.GuestName); err != nil {
@@ -192,7 +196,8 @@ func (c *chaos) operate(ctx context.Context, h *power, f fault) bool {
 	return err == nil
 }
 
-// maintain takes a host out of service for a while: its guests are handed over.
+// toggleMaintenance puts a host into maintenance mode for the fault's duration, which switches its
+// guests over to the peer.
 func (c *chaos) maintain(ctx context.Context, h *power, f fault) (hit bool) {
 	for _, word := range []string{"on", "off"} {
 		bound, cancel := context.WithTimeout(ctx, 30*time.Second)

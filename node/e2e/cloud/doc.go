@@ -1,3 +1,4 @@
-// Package cloud has what takes a disk as people download them: Debian with GRUB, systemd and
-// cloud-init, built from its packages. `make test-cloud` runs it; emulated guests take minutes.
+// Package cloud holds the end-to-end tests that need a real cloud image: Debian with GRUB, systemd
+// and cloud-init, built from Debian's packages. `make test-cloud` runs them; emulated guests take
+// minutes.
 package cloud

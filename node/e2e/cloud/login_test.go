@@ -12,9 +12,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestLogin is from a download to a login in one command, with a guest that is protected: a
-// person logs in by her key, the guest's host loses its power, and she logs in again, to the same
-// system, from the other host.
+// TestLogin checks that one command turns a cloud image into a protected guest that accepts an SSH
+// key. After a power cut of the owner, the user logs in from the peer and finds the same running
+// system.
 func TestLogin(t *testing.T) {
 	l, err := lab.New(t.Context(), binary, t.Logf)
 	if err != nil {

@@ -49,7 +49,7 @@ func prepare(m *testing.M) (int, error) {
 	return m.Run(), nil
 }
 
-// person is somebody at a host, with a key.
+// sshUser is a user with an SSH key pair.
 type person struct {
 	t    *testing.T
 	home string
@@ -66,14 +66,14 @@ func newPerson(t *testing.T) person {
 
 func (p person) key() string { return filepath.Join(p.home, "key") }
 
-// ssh runs a command in a guest, from a host.
+// ssh runs a command in a guest through `vmctl vm ssh` on h, and returns its standard output.
 func (p person) ssh(h *lab.Host, guest string, command ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(p.t.Context(), 2*time.Minute)
 	defer cancel()
-	// ssh looks for the home of who runs it, not for $HOME.
+	// Pass the key explicitly: ssh takes the home directory from the user database, not from $HOME.
 	line := append([]string{"netns", "exec", h.Namespace(), binary, "--socket", h.Socket(), "vm", "ssh", "-i", p.key(), guest, "--"}, command...)
 	cmd := exec.CommandContext(ctx, "ip", line...)
-	var said strings.Builder // ssh tells of each new key
+	var said strings.Builder // separate, because ssh reports each new host key there
 	cmd.Stderr = &said
 	out, err := cmd.Output()
 	if err != nil {

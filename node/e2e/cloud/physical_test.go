@@ -12,7 +12,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// desk is a person at one host.
+// standalone is a test fixture: an SSH user and a lab in which only host a runs an agent.
 type desk struct {
 	person
 	*lab.Lab
@@ -62,8 +62,9 @@ func (d desk) shows(guest, text string) {
 	}))
 }
 
-// TestPhysicalAndBack: a Debian that runs in a namespace becomes a guest, is tuned, and is written to a
-// disk, which boots with the same files. It knows its disk and its card by names that no guest has.
+// TestP2VAndV2P checks a physical-to-virtual import and the way back. A Debian system served by
+// sshd in a chroot is imported, tuned, and exported to a block device, which must boot with the
+// same files. The system refers to its disk and NIC by names that do not exist in a guest.
 func TestPhysicalAndBack(t *testing.T) {
 	d := newDesk(t)
 	const sum = "cd /srv && sha256sum * /usr/bin/s* | sha256sum"
@@ -113,7 +114,8 @@ func TestPhysicalAndBack(t *testing.T) {
 	}
 }
 
-// TestInstaller: Debian's starts from a CD while the disk is empty, and reaches the network by an Intel card.
+// TestInstaller checks that the Debian installer boots from CD while the disk is empty, and reaches
+// the network through an e1000e NIC.
 func TestInstaller(t *testing.T) {
 	d := newDesk(t)
 	d.sh(`mkdir cd; cp /usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64/{linux,initrd.gz} /usr/lib/ISOLINUX/isolinux.bin /usr/lib/syslinux/modules/bios/ldlinux.c32 cd
@@ -125,7 +127,9 @@ func TestInstaller(t *testing.T) {
 	d.sh("ip netns exec " + d.SwitchNS() + " busybox ping -c1 -W20 " + lab.GuestAddr)
 }
 
-// TestImportWithUEFI: Debian installs its loader where only a variable of the old machine leads. The guest finds a disk that comes later.
+// TestImportWithUEFI checks that an imported guest boots although only a UEFI variable of the
+// source machine pointed to its boot loader, as is usual for Debian. The guest must also detect a
+// hot-plugged disk.
 func TestImportWithUEFI(t *testing.T) {
 	d := newDesk(t)
 	d.sh("qemu-img convert " + image + ` old.raw; mmove -i old.raw@@1M ::EFI/BOOT/grubx64.efi ::EFI/debian; mdeltree -i old.raw@@1M ::EFI/BOOT

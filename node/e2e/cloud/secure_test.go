@@ -12,7 +12,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// A secret is sealed to the state of Secure Boot, as an encrypted disk's key is.
+// These guest commands seal a secret to the Secure Boot state (PCR 7), as disk encryption does with
+// its key, and unseal it.
 const (
 	seal = `set -e; cd /tmp; tpm2_createprimary -Q -G ecc -c primary; tpm2_createpolicy -Q --policy-pcr -l sha256:7 -L policy
 echo the-secret | tpm2_create -Q -C primary -L policy -i - -c sealed; tpm2_evictcontrol -Q -c sealed 0x81000042; sync`
@@ -20,8 +21,9 @@ echo the-secret | tpm2_create -Q -C primary -L policy -i - -c sealed; tpm2_evict
 	bootID = "cat /proc/sys/kernel/random/boot_id"
 )
 
-// TestSecureBoot: Debian boots by its signed loader. What its TPM has sealed, it unseals after
-// a takeover, and after a boot on a host that has nothing but its replica.
+// TestSecureBoot checks that Debian boots through its signed loader, and that a secret sealed by
+// the TPM can be unsealed after a failover and after a cold boot on a host that has only the
+// replica.
 func TestSecureBoot(t *testing.T) {
 	ctx := t.Context()
 	must := func(err error) {
@@ -64,7 +66,7 @@ func TestSecureBoot(t *testing.T) {
 	}
 
 	must(l.A.PowerOn(ctx))
-	protected(l.B) // its standby has emptied what swtpm had there
+	protected(l.B) // the standby on a has cleared the old swtpm state there
 	vmctl(l.B, "vm", "set", lab.GuestName, "--recovery", "restart")
 	must(l.B.PowerCut(ctx))
 	if said := run(l.A, unseal+"; "+bootID); !strings.HasPrefix(said, "the-secret\n") || strings.Contains(said, first) {

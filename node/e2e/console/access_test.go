@@ -17,7 +17,8 @@ func (u *user) visits(address string) {
 
 func (u *user) link(h *lab.Host) string { return strings.TrimSpace(u.runs(h, "console", "enable")) }
 
-// startsAlone enables the console of a, which has to come back by itself after each power cut.
+// testStandaloneHost enables the console on host a before a cluster exists. Later steps rely on
+// that console coming back by itself after each power cut.
 func (u *user) startsAlone() {
 	must(u.t, u.A.PowerOn(u.t.Context()))
 	u.window(1440, 850, "light")
@@ -32,7 +33,7 @@ func (u *user) startsAlone() {
 
 func (u *user) logsIn() {
 	must(u.t, u.Form(u.t.Context()))
-	u.runs(u.B, "ha", "timing", "4s") // for hosts that share their processors with a browser
+	u.runs(u.B, "ha", "timing", "4s") // a longer lease, since the hosts share their CPUs with the browser
 	link := u.link(u.B)
 	u.origin = u.B.Addr + ":7443"
 	u.visits("https://" + u.origin)

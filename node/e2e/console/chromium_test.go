@@ -17,12 +17,13 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// plugIn gives the browser a cable of its own to the lab's switch: it reaches nothing else, and sees
-// no link of a host go down, at which it would drop its connections.
+// browserNetScript connects the browser to the lab's switch with its own veth pair. The browser can
+// reach nothing else, and never sees a host's link go down, which would make it drop its
+// connections.
 const plugIn = `ip link add eth0 type veth peer name pbrowser netns "$0" && ip -n "$0" link set pbrowser master sw0 up &&
 ip link set eth0 addrgenmode none && ip addr add 10.77.0.200/24 dev eth0 && ip link set eth0 up && ip link set lo up && exec "$@"`
 
-// message is one of Chromium's DevTools protocol: a call, its answer, or an event.
+// message is a request, response or event of the Chrome DevTools Protocol.
 type message struct {
 	ID      int             `json:"id,omitempty"`
 	Session string          `json:"sessionId,omitempty"`
@@ -34,7 +35,7 @@ type message struct {
 
 type object = map[string]any
 
-// chromium is a browser with one tab.
+// chromium is a DevTools connection to a headless browser with one tab.
 type chromium struct {
 	calls   io.Writer
 	answers chan message
@@ -51,7 +52,7 @@ func startChromium(t *testing.T, l *lab.Lab) *chromium {
 	must(t, err)
 	answers, theirAnswers, err := os.Pipe()
 	must(t, err)
-	// The lab needs root, as whom Chromium starts only without its sandbox.
+	// The lab needs root, and Chromium starts as root only with --no-sandbox.
 	cmd := exec.Command("sh", "-c", plugIn, l.SwitchNS(), *browser, "--headless", "--no-sandbox", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir(),
 		"--ignore-certificate-errors", "--no-proxy-server", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars",
 		"--disable-background-networking", "--disable-component-update", "--disable-sync")
@@ -62,7 +63,7 @@ func startChromium(t *testing.T, l *lab.Lab) *chromium {
 	c := &chromium{calls: calls, answers: make(chan message, 16)}
 	go c.listen(answers)
 	t.Cleanup(func() {
-		_ = cmd.Process.Kill() // and all others of its namespace with it
+		_ = cmd.Process.Kill() // also kills the rest of its PID namespace
 		_ = cmd.Wait()
 		calls.Close()
 		answers.Close()
@@ -96,7 +97,7 @@ func (c *chromium) listen(from io.Reader) {
 	}
 }
 
-// heard gives the events since it was last called.
+// takeEvents returns the events received since the previous call.
 func (c *chromium) heard() (events []message) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -18,10 +18,11 @@ var (
 	pictures = flag.String("console.pictures", "../../../dist/console", "the directory for pictures of the pages")
 )
 
-// noLoadAlarms: the browser takes the processors from the hosts.
+// noLoadAlarms disables the load alarms, because the browser takes CPU time from the hosts.
 const noLoadAlarms = "thresholds: {host-cpu: 100, guest-cpu: 100, memory-pressure: 100, disk-full: 0s, disk-latency: 0s, checkpoint-age: 0s}\n"
 
-// TestConsole is one sitting at the console of host b. After a step that cannot go on, none is taken.
+// TestConsole runs one browser session, mostly against the console of host b. The steps build on
+// each other, so the test ends at the first step that fails fatally.
 func TestConsole(t *testing.T) {
 	if *axeCore == "" {
 		t.Fatal("`make test-console` brings a browser and axe-core, and runs this")

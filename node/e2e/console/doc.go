@@ -1,3 +1,3 @@
-// Package console drives the web console of a lab's pair in Chromium, as a user would, and keeps
-// pictures of its pages. `make test-console` runs it.
+// Package console tests the web console of a lab cluster in Chromium, as a user would operate it,
+// and saves screenshots of its pages. `make test-console` runs it.
 package console

@@ -16,7 +16,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// hostile would run, and ask another host, if a page took it for markup.
+// xssPayload would run a script and send a request to another host if a page treated it as HTML.
 const hostile = `<img src=//10.77.0.1/x onerror=alert(1)>`
 
 const terminal = ".xterm-rows"
@@ -29,7 +29,7 @@ func (u *user) cd(name string) string {
 	return image
 }
 
-// spec is that of a guest, without what no two guests share.
+// normalizedSpec returns a guest's spec as JSON, without the fields that are unique to each guest.
 func (u *user) spec(name string) string {
 	v, err := u.B.API().VM(u.t.Context(), name)
 	must(u.t, err)
@@ -61,7 +61,7 @@ func (u *user) creates() {
 	u.clicks("button", "Create on b")
 	u.sees(".heading", "running on b")
 
-	// The command that was shown makes the same guest.
+	// The command that the form displayed must create an identical guest.
 	command = strings.NewReplacer("vmctl vm create till", `"$0" --socket "$1" vm create twin`, "--start", "").Replace(command)
 	if out, err := exec.Command("sh", "-c", command, u.Binary, u.B.Socket()).CombinedOutput(); err != nil {
 		u.t.Fatalf("%s: %v: %s", command, err, out)
@@ -71,7 +71,7 @@ func (u *user) creates() {
 	}
 }
 
-// asksGuest types a command on the serial line, and waits for words of its answer.
+// runInGuest types a command on the guest's serial console and waits until the terminal shows want.
 func (u *user) asksGuest(command, answer string) {
 	u.t.Helper()
 	u.opens("guests/till/serial")
@@ -82,7 +82,8 @@ func (u *user) asksGuest(command, answer string) {
 }
 
 func (u *user) usesSerial() {
-	// The page misses output between its read of the log and its connection, so the boot must be over.
+	// The page misses output between reading the log and connecting, so wait until the boot has
+	// finished.
 	till, err := u.B.API().VM(u.t.Context(), "till")
 	must(u.t, err)
 	must(u.t, lab.Eventually(u.t.Context(), 150*time.Second, func() error {
@@ -94,7 +95,7 @@ func (u *user) usesSerial() {
 	}))
 	u.clicks(".tabs a", "Serial line")
 	u.sees(terminal, "ready>")
-	u.sees(terminal, "EXT4-fs") // of its boot
+	u.sees(terminal, "EXT4-fs") // from the boot log
 	u.asksGuest(`clear; kept=$((6*7)); echo "said:$kept`+hostile+`"`, "said:42"+hostile)
 	u.seesNo("main img", "")
 	u.presses("]", 221, control)
@@ -103,7 +104,8 @@ func (u *user) usesSerial() {
 }
 
 func (u *user) usesScreen() {
-	// It is typed through several checkpoints, in whose pauses QEMU would drop keys.
+	// The text is long enough to span several checkpoints, during whose pauses QEMU would drop
+	// keys.
 	text := strings.Repeat(`Hello, <World> & "3_a.m."! The quick brown fox jumps over the lazy dog: 0123456789`, 8)
 	u.runs(u.B, "vm", "set", "till", "--interval", "0.1")
 	u.asksGuest(`cat /dev/tty1 >/keys & echo listens:$kept`, "listens:42")
@@ -118,7 +120,7 @@ func (u *user) usesScreen() {
 	u.clicks(".glass canvas", "")
 	u.types("by hand")
 	u.asksGuest(`cat /keys; echo end:$kept`, "end:42")
-	// Rows that are wrapped may lose a space at their end.
+	// Ignore spaces, because a wrapped terminal row may lose its trailing space.
 	if shown := u.reads(terminal); !strings.Contains(strings.Join(strings.Fields(shown), ""), strings.ReplaceAll(text+"by hand", " ", "")) {
 		u.t.Errorf("the guest has got %s", shown)
 	}
@@ -180,7 +182,7 @@ func (u *user) switchesPower() {
 	u.clicks("button", "Ctrl-Alt-Del")
 	u.clicks("dialog button", "Send")
 	u.opens("guests/till/serial")
-	u.sees(terminal, "recovery complete") // of its file system, as it boots
+	u.sees(terminal, "recovery complete") // printed by ext4 during the reboot
 	u.sees(terminal, "ready>")
 	u.asksGuest(`echo booted:${kept:-$((3*3))}`, "booted:9")
 	for _, step := range [][3]string{{"Pause", "", "paused"}, {"Continue", "", "running"}, {"Switch off", "asks", "stopped"}, {"Start", "", "running"}} {

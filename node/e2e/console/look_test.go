@@ -23,8 +23,9 @@ func (u *user) window(width, height int, scheme string) {
 	must(u.t, u.eval("scrollTo(0, 0), "+drawn, nil))
 }
 
-// looks at the page on a phone and on a desk, light and dark: it fits, axe-core finds nothing
-// serious, and a picture is kept.
+// checkPage renders the page at phone and desktop widths, in dark and light mode, and saves a
+// screenshot of each. The page must fit the width, and axe-core must find no serious accessibility
+// violation.
 func (u *user) looks(name string) {
 	u.t.Helper()
 	axe, err := os.ReadFile(*axeCore)
@@ -62,7 +63,8 @@ func (u *user) picture(name string) {
 	must(u.t, os.WriteFile(filepath.Join(*pictures, name+".png"), shot.Data, 0o644))
 }
 
-// complaints are the errors in the browser's log, and the requests to another place than the console.
+// browserErrors returns the browser's errors, unexpected dialogs and windows, and requests to any
+// origin other than the console since the previous call.
 func (u *user) complaints() (all []string) {
 	for _, event := range u.heard() {
 		var said struct {

@@ -10,7 +10,7 @@ import (
 )
 
 func (u *user) moves() {
-	// With no replica and a slow link there is something to see.
+	// Without a replica and over a slow link, the migration lasts long enough to show its progress.
 	u.runs(u.B, "vm", "set", "till", "--protection", "none")
 	must(u.t, u.A.Slow(u.t.Context(), 10e6))
 	u.clicks("button", "Move to a")
@@ -51,7 +51,8 @@ func (u *user) asksWhatIf() {
 	u.looks("what-if")
 }
 
-// pullsThePlug does what was asked about, with the guest's serial line open.
+// testFailover cuts the power of host a, as the what-if step simulated, while the guest's serial
+// console is open.
 func (u *user) pullsThePlug() {
 	u.asksGuest(`echo before:$kept`, "before:43")
 	typed := time.Now()
@@ -89,7 +90,7 @@ func (u *user) losesContact() {
 	u.sees("h1", "All is well")
 	must(u.t, u.W.PowerCut(u.t.Context()))
 	u.sees("h1", "Needs attention")
-	u.sees(".alarms li", "witness-lost · on a") // the other host's
+	u.sees(".alarms li", "witness-lost · on a") // an alarm of the peer
 	u.clicks("[data-plug=b]", "")
 	u.sees("[data-fate=stays-down]", "till")
 	for _, complaint := range u.complaints() {
@@ -101,11 +102,12 @@ func (u *user) losesContact() {
 	u.looks("no-contact")
 	u.clicks(".silence a", "console of a")
 	u.sees("button", "Log in")
-	u.heard() // that requests fail is what happens here
+	u.heard() // discard the failed requests, which are expected here
 	u.origin = u.A.Addr + ":7443"
 }
 
-// promotes is at the console of a, without b and the witness.
+// testManualFailover uses the console of host a to promote the guest while host b and the witness
+// are down.
 func (u *user) promotes() {
 	u.logsInAsAnna()
 	u.clicks("[data-guest=till]", "")

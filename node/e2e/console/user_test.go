@@ -12,10 +12,11 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// patience is for the longest wait: a guest is in the history when it has run through a whole minute of it.
+// waitTimeout must cover the longest wait: a guest appears in the metrics history only after it has
+// run through one full minute of that history.
 const patience = 150 * time.Second
 
-// user sits at the browser, with mouse and keyboard.
+// user operates the browser with mouse and keyboard.
 type user struct {
 	*chromium
 	*lab.Lab
@@ -53,7 +54,7 @@ func (u *user) eval(script string, value any) error {
 	return json.Unmarshal(out.Result.Value, value)
 }
 
-// until waits for a script to be true.
+// waitUntil waits until a JavaScript expression is true.
 func (u *user) until(script string) {
 	u.t.Helper()
 	must(u.t, lab.Eventually(u.t.Context(), patience, func() error {
@@ -65,7 +66,8 @@ func (u *user) until(script string) {
 	}))
 }
 
-// find is the script for the first element of a selector that has a text in it.
+// findScript returns a JavaScript expression for the first enabled element that matches selector
+// and contains text.
 func find(selector, text string) string {
 	return fmt.Sprintf(`[...document.querySelectorAll(%q)].find(e => !e.disabled && e.textContent.replaceAll('\u00a0', ' ').includes(%q))`, selector, text)
 }
@@ -81,7 +83,7 @@ func (u *user) reads(selector string) (text string) {
 	return text
 }
 
-// clicks an element once it stands still and nothing covers it.
+// click clicks an element once it has stopped moving and nothing covers it.
 func (u *user) clicks(selector, text string) {
 	u.t.Helper()
 	u.until(`(e => {
@@ -106,7 +108,7 @@ func (u *user) fills(name, value string) {
 	u.do("Input.insertText", object{"text": value})
 }
 
-const control = 2 // among the modifiers of a key
+const control = 2 // Ctrl in the DevTools modifier mask
 
 func (u *user) presses(key string, code, modifiers int) {
 	u.t.Helper()
@@ -121,7 +123,7 @@ func (u *user) presses(key string, code, modifiers int) {
 	u.do("Input.dispatchKeyEvent", event)
 }
 
-// types a line, key by key.
+// typeLine types a line key by key and presses Enter.
 func (u *user) types(line string) {
 	u.t.Helper()
 	for _, key := range line {
@@ -130,14 +132,15 @@ func (u *user) types(line string) {
 	u.presses("Enter", 13, 0)
 }
 
-// opens a page, after what was done on the last one has left the screen.
+// openPage waits for the jobs of the current page to finish, and navigates to another page.
 func (u *user) opens(page string) {
 	u.t.Helper()
 	u.settles()
 	must(u.t, u.eval(fmt.Sprintf("location.hash = %q", "#/"+page), nil))
 }
 
-// settles waits for all work, none of which may fail.
+// awaitJobs waits until all jobs on the page have finished, and dismisses them. It fails the test
+// if a job has failed.
 func (u *user) settles() {
 	u.t.Helper()
 	u.seesNo(".job:not(.good, .bad)", "")
@@ -149,7 +152,7 @@ func (u *user) settles() {
 	u.until(`(document.querySelector('.job button')?.click(), !document.querySelector('.job'))`)
 }
 
-// runs a command of vmctl on a host.
+// vmctl runs a vmctl command that must succeed on h, and returns its output.
 func (u *user) runs(h *lab.Host, args ...string) string {
 	u.t.Helper()
 	out, err := h.CLI(u.t.Context(), args...)

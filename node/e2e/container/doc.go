@@ -1,6 +1,6 @@
-// Package container boots hosts of the lab as containers with systemd, made from Debian's
-// packages: what a host's own services do to vmctl and to its guests is seen there.
+// Package container boots lab hosts as systemd-nspawn containers built from Debian packages, so
+// that tests can see how a host's own services affect vmctl and its guests.
 //
-// A container is in its host's network and loses power with it. Containers, mounts and
-// control groups go with the lab, also when this process is killed.
+// A container runs in its lab host's network namespace and is killed by that host's power cut.
+// Containers, mounts and cgroups are removed with the lab, even if this process is killed.
 package container

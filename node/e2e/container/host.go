@@ -13,9 +13,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// boot starts a container in the host's network namespace. Its own control
-// groups keep its systemd from the machine's. The overlay is mounted where only
-// the container sees it, so that it goes with it.
+// bootScript starts a container in the lab host's network namespace. Separate cgroups isolate the
+// container's systemd from the test machine's. The overlay is mounted in a private mount namespace,
+// so that it disappears with the container.
 const boot = `tree=$1 state=$2 name=$3 groups=$4; shift 4
 for d in $groups; do mkdir -p "$d" && echo $$ >"$d/cgroup.procs"; done
 mkdir -p "$state/upper" "$state/work" "$state/root"
@@ -23,18 +23,18 @@ mount -t overlay -o "lowerdir=$tree,upperdir=$state/upper,workdir=$state/work" o
 exec systemd-nspawn -q --register=no --keep-unit -D "$state/root" -M "$name" --boot --network-namespace-path="/run/netns/$name" \
 	--capability=all --resolv-conf=off --timezone=off --console=pipe --bind=/dev/net/tun "$@"`
 
-// Host is a host of the lab with a file system of its own.
+// Host is a lab host that runs as a container with its own root file system.
 type Host struct {
 	*lab.Host
-	Tree  string   // see Tree; it is only read
-	Binds []string // what it sees of the machine, in systemd-nspawn's words: FROM:TO
+	Tree  string   // read-only lower layer; see BuildRootFS
+	Binds []string // bind mounts from the test machine, in systemd-nspawn's FROM:TO syntax
 }
 
-// Layer is the directory of what the host has beyond its tree. Whoever adds files does
-// so before it boots.
+// UpperDir returns the writable upper layer of the host's overlay file system. Add files to it only
+// before Boot.
 func (h *Host) Layer() string { return filepath.Join(h.StateDir(), "upper") }
 
-// Boot plugs the host in and starts its systemd.
+// Boot connects the host to the lab's switch and starts its systemd.
 func (h *Host) Boot(ctx context.Context) error {
 	ns := h.Namespace()
 	args := []string{"--net=/run/netns/" + ns, "unshare", "--mount", "--propagation", "slave",
@@ -43,12 +43,12 @@ func (h *Host) Boot(ctx context.Context) error {
 		args = append(args, "--bind="+bind)
 	}
 	cmd := exec.Command("nsenter", args...)
-	// Plain cgroup v2 as on a host of today, whatever this machine has.
+	// Use pure cgroup v2, as current hosts do, whatever the test machine uses.
 	cmd.Env = append(os.Environ(), "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "SYSTEMD_NSPAWN_LOCK=0")
 	return errors.Join(h.Plug(ctx), h.LaunchInstead(cmd))
 }
 
-// cgroups are the host's own, one in each hierarchy that systemd uses.
+// cgroups returns the paths of the host's cgroups, one in each hierarchy that systemd uses.
 func cgroups(name string) (list []string) {
 	for _, top := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"} {
 		if _, err := os.Stat(top + "/cgroup.procs"); err == nil {
@@ -58,7 +58,7 @@ func cgroups(name string) (list []string) {
 	return list
 }
 
-// Run runs a command inside the host, and returns all that it writes.
+// Run runs a command in the container and returns its combined output.
 func (h *Host) Run(ctx context.Context, args ...string) (string, error) {
 	pid, err := h.first(ctx)
 	if err != nil {
@@ -70,7 +70,7 @@ func (h *Host) Run(ctx context.Context, args ...string) (string, error) {
 	return string(out), err
 }
 
-// first is the host's first process, as the machine counts.
+// initPID returns the PID of the container's init process in the test machine's PID namespace.
 func (h *Host) first(ctx context.Context) (int, error) {
 	list, err := h.Processes(ctx)
 	if err != nil {

@@ -16,9 +16,9 @@ import (
 
 var release = flag.String("debian", Debian13, "the release that the hosts of TestPairOfARelease have")
 
-// TestPairOfARelease installs the package on two hosts of another Debian than this machine's,
-// with their own systemd and QEMU. A guest is moved there, goes back to a snapshot, has its
-// output held, and outlives its host.
+// TestPairOfARelease checks the package on two hosts that run another Debian release than the test
+// machine, with that release's systemd and QEMU. A guest must survive a live migration, a snapshot
+// restore, a switch to output buffering (ft) and a failover.
 func TestPairOfARelease(t *testing.T) {
 	ctx := t.Context()
 	must := func(err error) {

@@ -13,17 +13,17 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// Debian is the file system of a host for guests, as README has its user make it, and with
-// what Ubuntu runs after every upgrade.
+// DebianRootFS returns the root file system of a minimal virtualization host with systemd and QEMU.
+// It also has needrestart, which Ubuntu runs after every upgrade.
 func Debian(ctx context.Context, cacheDir, suite string) (string, error) {
 	return Tree(ctx, cacheDir, suite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "needrestart")
 }
 
-// bootBound is for a busy machine.
+// bootTimeout is long enough for a busy test machine.
 const bootBound = 2 * time.Minute
 
-// Serve boots a host, installs vmctl's package and starts its agent as a service. The lab
-// finds its socket where those of its other hosts are.
+// Provision boots the host, installs the vmctl package deb, and starts the agent as a systemd
+// service. The agent's socket is at the same path as on any other lab host.
 func (h *Host) Serve(ctx context.Context, deb string) error {
 	runtime := filepath.Dir(h.Socket())
 	h.Binds = append(h.Binds, runtime+":/run/vmctl")
@@ -36,7 +36,7 @@ func (h *Host) Serve(ctx context.Context, deb string) error {
 	if err := os.WriteFile(name, []byte(h.Name+"\n"), 0o644); err != nil {
 		return err
 	}
-	// It looks for snapshots of LVM at each boot, which takes long on a busy machine.
+	// Mask e2scrub_reap: it scans for LVM snapshots at every boot, which is slow on a busy machine.
 	scrub := filepath.Join(h.Layer(), "etc/systemd/system/e2scrub_reap.service")
 	if err := errors.Join(os.MkdirAll(filepath.Dir(scrub), 0o755), os.Symlink("/dev/null", scrub)); err != nil {
 		return err
@@ -60,7 +60,8 @@ func (h *Host) Serve(ctx context.Context, deb string) error {
 	return err
 }
 
-// Install has dpkg install a package of the machine, as at an upgrade.
+// Install copies a package from the test machine to the host, and installs or upgrades it with
+// dpkg.
 func (h *Host) Install(ctx context.Context, deb string) (string, error) {
 	if err := h.Put(ctx, deb, "/root/vmctl.deb"); err != nil {
 		return "", err
@@ -68,7 +69,7 @@ func (h *Host) Install(ctx context.Context, deb string) (string, error) {
 	return h.Shell(ctx, "dpkg -i /root/vmctl.deb")
 }
 
-// Put copies a file of the machine to the running host.
+// CopyFile copies a file from the test machine to the running host.
 func (h *Host) Put(ctx context.Context, from, to string) error {
 	pid, err := h.first(ctx)
 	if err != nil {
@@ -90,8 +91,8 @@ func (h *Host) Put(ctx context.Context, from, to string) error {
 	return target.Close()
 }
 
-// Shell runs a script inside the host and returns what it writes. It ends at the first
-// command that fails; the error has the end of the host's journal.
+// Shell formats a script with args, runs it in the container, and returns its output. The script
+// stops at the first failing command; the error then includes the end of the host's journal.
 func (h *Host) Shell(ctx context.Context, script string, args ...any) (string, error) {
 	script = fmt.Sprintf(script, args...)
 	out, err := h.Run(ctx, "sh", "-ec", script)

@@ -18,12 +18,12 @@ import (
 	packages "vmctl/packaging/package"
 )
 
-// patience is for a busy machine.
+// waitTimeout is long enough for a busy test machine.
 const patience = time.Minute
 
-// TestService: guests do not notice that their host's agent is restarted or killed as a
-// service, and are started again when systemd ends them. The witness runs with the few
-// rights that its unit gives it, and a host that shuts down ends its guests in order.
+// TestService checks the packaged systemd units. Guests keep running when the agent's service is
+// restarted or killed, and are restarted when systemd stops their own unit. The witness works with
+// the minimal privileges of its unit, and a host shutdown stops the guests cleanly.
 func TestService(t *testing.T) {
 	s := serve(t)
 	s.run("vmctl vm create web --memory 32M --kernel /root/kernel --append hello --start")
@@ -62,7 +62,7 @@ func TestService(t *testing.T) {
 	s.poweroff()
 }
 
-// service is a host whose agent is one.
+// service is a test fixture: a container host whose agent runs as a systemd service.
 type service struct {
 	*testing.T
 	host *Host
@@ -92,7 +92,7 @@ func serve(t *testing.T) service {
 		}
 	})
 	h := &Host{Host: l.A, Tree: tree}
-	// The journal is to be read when the host has ended.
+	// Make the journal persistent, so that the test can read it after the host has shut down.
 	if err := os.MkdirAll(filepath.Join(h.Layer(), "var/log/journal"), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -136,14 +136,14 @@ func (s service) agent() int {
 	return pid
 }
 
-// identity is what must stay the same.
+// guestIdentity holds what must not change when the agent restarts.
 type identity struct {
 	uuid, unit  string
 	guard, qemu int
 }
 
-// guest asks for the guest, and /proc for what runs it. Units are told by the
-// cgroup, not by what the agent says.
+// identify returns the identity of guest web. The unit comes from the processes' cgroups in /proc,
+// not from what the agent reports.
 func (s service) guest() identity {
 	s.Helper()
 	var shown struct {
@@ -170,7 +170,7 @@ func (s service) guest() identity {
 	return id
 }
 
-// count is the last number the guest wrote.
+// guestCounter returns the latest complete counter value in the guest's serial log.
 func (s service) count(uuid string) int64 {
 	words := strings.Fields(s.run("tail -n 2 /var/lib/vmctl/guests/" + uuid + "/serial.log"))
 	if len(words) == 0 {
@@ -180,9 +180,9 @@ func (s service) count(uuid string) int64 {
 	return n
 }
 
-// witness enrols the host's cluster at a witness that runs as the package has it:
-// a user of its own and hardly any rights, from which it starts a process for each
-// bout of handshakes. It is asked again after a restart.
+// checkWitness enrolls the host's cluster with the packaged witness service, and again after a
+// restart of that service. The witness runs as an unprivileged user and must still be able to start
+// its TLS handshake helper processes.
 func (s service) witness() {
 	s.Helper()
 	s.run("systemctl start vmctl-witness; vmctl cluster init shop")
@@ -197,7 +197,8 @@ func (s service) witness() {
 	}
 }
 
-// poweroff ends the host in order: the agent has shut its guests down before it ends.
+// checkPoweroff powers the host off and checks that the agent shut its guests down before it
+// exited.
 func (s service) poweroff() {
 	s.Helper()
 	s.run("systemctl poweroff")
@@ -210,7 +211,8 @@ func (s service) poweroff() {
 	if err != nil {
 		s.Fatalf("read the journal: %v\n%s", err, journal)
 	}
-	// The guest was asked by its power button, by the agent, and not ended by systemd.
+	// The order of the messages shows that the agent stopped the guest by its ACPI power button,
+	// and that systemd did not kill it.
 	last := -1
 	for _, word := range []string{"this node shuts down together with its host", "web was stopped because this node shuts down (guest)", "guests handed over: 0; stopped: 1; still running: 0", "Stopped vmctl.service"} {
 		at := bytes.LastIndex(journal, []byte(word))

@@ -14,14 +14,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Debian's names of its releases.
+// Code names of Debian releases.
 const (
 	Debian12 = "bookworm"
 	Debian13 = "trixie"
 )
 
-// Tree makes the file system of hosts from Debian's packages, none of which is there only
-// because another one recommends it, or finds it in the cache. It takes a minute or two.
+// BuildRootFS returns the path of a Debian root file system with the given packages, without their
+// recommended packages. It builds the file system with mmdebstrap, which takes a minute or two,
+// unless cacheDir already has it.
 func Tree(ctx context.Context, cacheDir, suite string, packages ...string) (string, error) {
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
 		return "", fmt.Errorf("make the hosts' file system: %w", err)

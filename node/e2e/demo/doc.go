@@ -1,3 +1,3 @@
-// Command demo shows on one machine what vmctl is for: a guest whose host loses
-// power goes on on the other host. It is `make demo`.
+// Command demo demonstrates a failover on a single machine: a guest whose host loses power resumes
+// on the peer. `make demo` runs it.
 package main

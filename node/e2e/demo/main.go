@@ -23,7 +23,7 @@ func main() {
 	}
 }
 
-// say prints one step with the time since the start.
+// startTime is the origin of the timestamps that logStep prints.
 var began = time.Now()
 
 func say(format string, args ...any) {
@@ -101,7 +101,7 @@ func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
 	return finish(ctx, l, v)
 }
 
-// failover cuts a's power and measures what a client of the guest sees.
+// failover cuts the power of host a and measures the outage that a client of the guest sees.
 func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab.Proof) error {
 	v, err := l.A.Show(ctx)
 	if err != nil {
@@ -135,7 +135,7 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab
 	return nil
 }
 
-// comeBack powers a on again and waits until it is the standby.
+// rejoin powers host a on again and waits until its replica is in sync.
 func comeBack(ctx context.Context, l *lab.Lab, uuid string) error {
 	found, err := l.A.VerifyDisks(ctx, uuid)
 	if err != nil {
@@ -159,7 +159,7 @@ func comeBack(ctx context.Context, l *lab.Lab, uuid string) error {
 	return nil
 }
 
-// finish stops the guest and looks at its disk.
+// finish stops the guest and verifies its disk.
 func finish(ctx context.Context, l *lab.Lab, v api.VM) error {
 	if _, err := l.B.CLI(ctx, "vm", "stop", lab.GuestName, "--timeout", "20s"); err != nil {
 		return err

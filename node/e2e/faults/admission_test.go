@@ -9,7 +9,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestStoppedGuestsTakeNoMemory: the hosts have memory for one running guest each.
+// TestStoppedGuestsTakeNoMemory checks that admission control ignores stopped guests, and that the
+// peer frees the RAM image of a killed guest. Each host has memory for one running guest.
 func TestStoppedGuestsTakeNoMemory(t *testing.T) {
 	regress(t, func(s *site) {
 		for _, h := range []*lab.Host{s.A, s.B} {
@@ -44,8 +45,9 @@ func TestStoppedGuestsTakeNoMemory(t *testing.T) {
 	})
 }
 
-// TestSilentlyOff: one host, whose directories change under a running guest, and which then
-// loses the right to load eBPF programs.
+// TestNothingIsSilentlyDisabled checks that a standalone host reports problems instead of ignoring
+// them. The agent must refuse to start if one of its directories changes under a running guest, and
+// must warn that MAC filtering is off if it may not load eBPF programs.
 func TestSilentlyOff(t *testing.T) {
 	refused := func(option string, dir func(*site) string) func(*site) string {
 		return func(s *site) string {

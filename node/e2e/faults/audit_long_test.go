@@ -10,7 +10,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestAuditAndS3WithOlderPeer: b runs the latest release, and is upgraded at the end.
+// TestAuditAndS3WithOlderPeer checks audit events and S3 backup targets in a mixed-version cluster.
+// Host b runs the latest release and is upgraded in the last case.
 func TestAuditAndS3WithOlderPeer(t *testing.T) {
 	t.Setenv("SUDO_USER", "anna")
 	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")

@@ -20,7 +20,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// eventWith wants one event of a host to have all the words.
+// expectEvent returns a problem unless a single event on h contains all of the substrings.
 func (s *site) eventWith(h *lab.Host, guest string, words ...string) string {
 	out, _ := s.vmctl(h, "events", "--nodes", "here", "--vm", guest)
 	for line := range strings.Lines(out) {
@@ -31,7 +31,7 @@ func (s *site) eventWith(h *lab.Host, guest string, words ...string) string {
 	return fmt.Sprintf("no event of node %s has %q", h.Name, words)
 }
 
-// consoleCall calls the web console of host a, and returns the status.
+// consoleCall sends a request to the web console of host a and returns the HTTP status.
 func (s *site) consoleCall(token, method, path, body string) int {
 	transport := &http.Transport{
 		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true,
@@ -49,7 +49,7 @@ func (s *site) consoleCall(token, method, path, body string) int {
 	return answer.StatusCode
 }
 
-// onTerminal returns what a command writes to a terminal.
+// runOnTerminal runs vmctl on a pseudo-terminal and returns its output.
 func (s *site) onTerminal(args ...string) string {
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	s.must(err)
@@ -63,12 +63,13 @@ func (s *site) onTerminal(args ...string) string {
 	cmd.Stdout, cmd.Stderr = terminal, terminal
 	s.must(cmd.Start())
 	terminal.Close()
-	shown, _ := io.ReadAll(master) // it ends with EIO
+	shown, _ := io.ReadAll(master) // the read ends with EIO
 	s.must(cmd.Wait())
 	return string(shown)
 }
 
-// keepsSecret wants a command to fail without its password in the error, an event or the log.
+// expectSecretRedacted returns a check that the command fails and that its password appears in
+// neither the error, the events nor the agent's log.
 func keepsSecret(args ...string) func(*site) string {
 	return func(s *site) string {
 		out, code := s.vmctl(s.A, args...)
@@ -80,7 +81,8 @@ func keepsSecret(args ...string) func(*site) string {
 	}
 }
 
-// TestAuditTrail: who did what is on record, and neither secrets nor escape codes get out.
+// TestAuditTrail checks that events record who did what, that secrets are redacted, and that a
+// guest's escape sequences do not reach the user's terminal.
 func TestAuditTrail(t *testing.T) {
 	t.Setenv("SUDO_USER", "anna")
 	t.Setenv("AWS_CONFIG_FILE", os.DevNull)
@@ -98,7 +100,7 @@ func TestAuditTrail(t *testing.T) {
 		looker, _ = s.vmctl(s.A, "console", "token", "monitor", "--role", "look")
 		operator, _ = s.vmctl(s.A, "console", "token", "robot", "--role", "operate")
 		s.must(lab.Eventually(s.t.Context(), 30*time.Second, func() error {
-			if out, _ := s.vmctl(s.A, "vm", "logs", "there"); !strings.Contains(out, says) { // a pipe gets every byte
+			if out, _ := s.vmctl(s.A, "vm", "logs", "there"); !strings.Contains(out, says) { // output to a pipe is not filtered
 				return fmt.Errorf("the log is %q", out)
 			}
 			return nil

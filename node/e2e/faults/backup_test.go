@@ -14,7 +14,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// backupStep runs a command that has to succeed, and returns what it prints.
+// mustVmctl runs a vmctl command that must succeed and returns its output.
 func (s *site) backupStep(h *lab.Host, args ...string) string {
 	s.t.Helper()
 	out, code := s.vmctl(h, args...)
@@ -24,7 +24,8 @@ func (s *site) backupStep(h *lab.Host, args ...string) string {
 	return out
 }
 
-// addBackupPlace adds the directory of that name, which it makes if need be, and returns its path.
+// addBackupTarget adds a directory backup target with the given name and returns its path. The
+// directory is created if needed.
 func (s *site) addBackupPlace(h *lab.Host, name, keyFile string) string {
 	s.t.Helper()
 	dir := filepath.Join(s.dir, name)
@@ -33,7 +34,7 @@ func (s *site) addBackupPlace(h *lab.Host, name, keyFile string) string {
 	return dir
 }
 
-// backupDisk returns the path of the disk of guest db.
+// dbDiskPath returns the path of the disk of guest db.
 func (s *site) backupDisk(h *lab.Host) string {
 	s.t.Helper()
 	var v struct{ Disks []struct{ Path string } }
@@ -41,8 +42,8 @@ func (s *site) backupDisk(h *lab.Host) string {
 	return v.Disks[0].Path
 }
 
-// backUpAs fills the disk of guest db with data that begin with a word, backs it up, and returns the path of
-// the new record.
+// backUpWithLabel fills the disk of guest db with pseudo-random data that starts with label, backs
+// the guest up, and returns the path of the new snapshot record in the repository.
 func (s *site) backUpAs(h *lab.Host, place, word string) string {
 	s.t.Helper()
 	var seed [32]byte
@@ -62,7 +63,7 @@ func (s *site) backupFiles(place, pattern string) []string {
 	return paths
 }
 
-// restoredWord restores guest db, and returns the word that its disk begins with.
+// restoreAndReadLabel restores guest db and returns the label at the start of its disk.
 func (s *site) restoredWord(h *lab.Host, flags ...string) string {
 	s.t.Helper()
 	s.backupStep(h, append([]string{"backup", "restore", "db"}, flags...)...)
@@ -72,7 +73,8 @@ func (s *site) restoredWord(h *lab.Host, flags ...string) string {
 	return word
 }
 
-// noticesMissing takes a record away, wants a host's check and prune to fail, and puts the record back.
+// expectMissingRecordDetected temporarily removes a snapshot record from the repository. It returns
+// a problem unless both check and prune fail on h and prune leaves all packs in place.
 func (s *site) noticesMissing(h *lab.Host, place, record string) string {
 	s.t.Helper()
 	aside, packs := filepath.Join(s.dir, "aside"), s.backupFiles(place, "packs/*/*")
@@ -87,7 +89,9 @@ func (s *site) noticesMissing(h *lab.Host, place, record string) string {
 	return ""
 }
 
-// TestBackupRepository: production on a, and a second site on b, use one repository.
+// TestBackupRepository checks that two clusters can share one repository without restoring or
+// pruning each other's backups, and that USB disks can be rotated. Host a is production; host b is
+// a disaster recovery drill.
 func TestBackupRepository(t *testing.T) {
 	var records []string
 	regress(t, func(s *site) {
@@ -96,7 +100,7 @@ func TestBackupRepository(t *testing.T) {
 		s.backupStep(s.A, "vm", "create", "db", "--memory", "32M", "--disk", "1M")
 		s.addBackupPlace(s.A, "nas", "key")
 		records = []string{s.backUpAs(s.A, "nas", "first")}
-		s.backupStep(s.A, "cluster", "init", "shop") // the backup of before stays its own
+		s.backupStep(s.A, "cluster", "init", "shop") // the host must keep ownership of its earlier backup
 		s.backupStep(s.B, "cluster", "init", "drill")
 		s.backupStep(s.A, "backup", "run", "db", "--schedule", "yearly", "--keep-last", "7")
 		records = append(records, s.backUpAs(s.A, "nas", "second"), s.backUpAs(s.A, "nas", "production"))
@@ -143,7 +147,8 @@ func TestBackupRepository(t *testing.T) {
 	})
 }
 
-// rotates backs up to two disks at one path, and then checks and prunes the first one.
+// checkDiskRotation backs up to two disks that take turns at one path, and then checks, prunes and
+// restores from the first disk.
 func rotates(s *site, secondKey string) string {
 	place := "usb-" + secondKey
 	dir := s.addBackupPlace(s.A, place, "key")
@@ -169,8 +174,8 @@ func rotates(s *site, secondKey string) string {
 	return ""
 }
 
-// TestBackupsOfRelease upgrades host a of a pair whose repository the latest release has written. Host b keeps
-// the release, and uses the same repository.
+// TestBackupsOfRelease checks that the current version and the latest release can share a
+// repository that the release created. Host a is upgraded; host b stays on the release.
 func TestBackupsOfRelease(t *testing.T) {
 	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
 	if err != nil {
@@ -187,7 +192,7 @@ func TestBackupsOfRelease(t *testing.T) {
 			records = append(records, s.backUpAs(s.A, "nas", word))
 		}
 		s.must(os.CopyFS(filepath.Join(s.dir, "copy"), os.DirFS(filepath.Join(s.dir, "nas"))))
-		s.backupStep(s.A, "backup", "rm", "db", s.backupsOn(s.A)[0].ID) // its data stay until a prune
+		s.backupStep(s.A, "backup", "rm", "db", s.backupsOn(s.A)[0].ID) // its data remains until the next prune
 		s.restart(s.A, func() { s.A.Upgrade(today) })
 	}, []fault{
 		{what: "a record is missing in a copy without a catalog", try: func(s *site) string {
@@ -221,7 +226,7 @@ func TestBackupsOfRelease(t *testing.T) {
 			s.backupStep(s.B, "backup", "restore", "db", "--as", "clone")
 			s.backupStep(s.B, "backup", "run", "clone", "--to", "nas")
 			s.backupStep(s.B, "backup", "prune", "nas", "--keep-last", "1")
-			if wrong := works("backup", "check", "nas", "--read-data")(s); wrong != "" { // the release's removals are no loss
+			if wrong := works("backup", "check", "nas", "--read-data")(s); wrong != "" { // backups pruned by the release must not count as lost
 				return wrong
 			}
 			s.backupStep(s.A, "backup", "prune", "nas")

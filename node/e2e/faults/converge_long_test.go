@@ -13,11 +13,12 @@ import (
 // TestReplicaConvergesLong is TestReplicaConverges with more seeds and steps.
 func TestReplicaConvergesLong(t *testing.T) {
 	for seed := uint64(2); seed <= 9; seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { convergeAtRandom(t, seed, 60) }) // each lab ends with its subtest
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { convergeAtRandom(t, seed, 60) }) // the subtest closes its lab before the next seed
 	}
 }
 
-// TestMissedResize: no resize is lost with a replica that is in sync, but smaller.
+// TestMissedResize checks that offline migration does not lose a resize when the peer's replica is
+// marked in sync but still has the old size.
 func TestMissedResize(t *testing.T) {
 	regress(t, patientPair, []fault{
 		{"a stopped guest is migrated to a peer that missed a resize", "the owner has other data", func(s *site) string {
@@ -32,8 +33,9 @@ func TestMissedResize(t *testing.T) {
 	})
 }
 
-// TestAgentKilledWhileUnprotecting kills the agent when the level is none and the mirrors are
-// still up: the owner cannot mark the replica outdated, because it reaches no other voter.
+// TestAgentKilledWhileUnprotecting checks that a new agent removes leftover disk mirrors. The agent
+// is killed when the protection level is already none but the mirrors still run: the owner reaches
+// no other voter, so it cannot mark the replica outdated.
 func TestAgentKilledWhileUnprotecting(t *testing.T) {
 	regress(t, patientPair, []fault{{"the mirrors stay", "resize disk", func(s *site) string {
 		g := newModelGuest(s, "unprotected")
@@ -43,7 +45,7 @@ func TestAgentKilledWhileUnprotecting(t *testing.T) {
 		if wrong := s.within(settles, s.runs(s.A, g.name)); wrong != "" {
 			return wrong
 		}
-		// The new agent shows the guest as running a moment before it has a lease for it.
+		// The new agent reports the guest as running shortly before it holds the guest's lease.
 		var wrong string
 		s.within(settles, func() string {
 			if wrong = works("vm", "disk", "resize", g.name, "disk0", "+1M")(s); strings.Contains(wrong, "confirms that this node may run") {
@@ -59,7 +61,8 @@ func TestAgentKilledWhileUnprotecting(t *testing.T) {
 	}}})
 }
 
-// TestUpgradeRepairsReplica has the release break a replica. Upgrading the peer must repair it.
+// TestUpgradeRepairsReplica checks that upgrading the peer repairs a replica that the latest
+// release has broken.
 func TestUpgradeRepairsReplica(t *testing.T) {
 	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
 	if err != nil {

@@ -16,15 +16,15 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// writerCode is a boot sector that stands in for an operating system. At every timer tick it
-// writes a counter to one of the sectors 1 to 64 of its disk, and ejects the PCI devices that
-// QEMU wants to unplug.
+// writerCode is a boot sector that stands in for an operating system. On every timer tick it writes
+// a counter to one of sectors 1 to 64 of its disk, and ejects the PCI devices that QEMU wants to
+// unplug.
 var writerCode = []byte{
 	0x31, 0xc0, 0x8e, 0xd8, 0xfb, // xor ax, ax; mov ds, ax; sti
 	0x66, 0xff, 0x06, 0x00, 0x7e, // again: inc dword [counter]
 	0xa0, 0x00, 0x7e, 0x24, 0x3f, 0x40, // mov al, [counter]; and al, 63; inc ax
 	0xbe, 0x00, 0x7d, 0x88, 0x44, 0x08, // mov si, request; mov [si+8], al
-	0xb4, 0x43, 0xb0, 0x00, 0xb2, 0x80, 0xcd, 0x13, // the BIOS writes to the first disk
+	0xb4, 0x43, 0xb0, 0x00, 0xb2, 0x80, 0xcd, 0x13, // int 13h: extended write to the first disk
 	0x66, 0xb9, 0x04, 0x00, 0x00, 0x00, // mov ecx, 4
 	0x67, 0x66, 0x8d, 0x41, 0xff, // bus: lea eax, [ecx-1]
 	0xba, 0xd0, 0x0c, 0x66, 0xef, // select the bus in the ACPI hotplug controller
@@ -36,13 +36,14 @@ var writerCode = []byte{
 
 const (
 	sector     = 512
-	writtenEnd = 65 * sector // the guest writes from the second sector up to here
+	writtenEnd = 65 * sector // the guest writes from sector 1 up to this offset
 	diskStep   = 1 << 20
-	// settles bounds what follows an operation on a loaded machine.
+	// settleTimeout limits the wait for an operation to take effect on a loaded machine.
 	settles = 45 * time.Second
 )
 
-// modelDisk is what a disk must contain. Its data is never changed in place.
+// modelDisk is the expected content of a disk. data is never modified in place, because snapshots
+// share it.
 type modelDisk struct {
 	name string
 	data []byte
@@ -55,7 +56,7 @@ type modelSnapshot struct {
 	memory bool
 }
 
-// modelGuest runs operations on a guest, and tracks what they must have done to it.
+// modelGuest runs operations on a real guest and maintains a model of the expected result.
 type modelGuest struct {
 	*site
 	name        string
@@ -68,21 +69,21 @@ type modelGuest struct {
 	snapshots   []modelSnapshot
 }
 
-// patientPair forms a cluster whose lease outlasts the restart of an agent.
+// formWithRestartSafeLease forms a cluster whose leases outlast an agent restart.
 func patientPair(s *site) {
 	s.must(s.Form(s.t.Context()))
 	_, err := s.A.CLI(s.t.Context(), "ha", "timing", "20s")
 	s.must(err)
 }
 
-// newModelGuest starts a protected guest on a, with a disk that it keeps writing to.
+// newModelGuest starts a protected guest on host a that writes to its disk continuously.
 func newModelGuest(s *site, name string) *modelGuest {
 	s.t.Helper()
 	g := &modelGuest{site: s, name: name, random: rand.NewChaCha8([32]byte{}), owner: s.A, peer: s.B, running: true, level: "resume"}
 	data := g.data(2 * diskStep)
 	clear(data[:writtenEnd])
 	copy(data, writerCode)
-	copy(data[0x100:], []byte{16, 0, 1, 0, 0x00, 0x7e}) // the request: one sector, from the counter
+	copy(data[0x100:], []byte{16, 0, 1, 0, 0x00, 0x7e}) // disk address packet: one sector, from the counter's address
 	data[510], data[511] = 0x55, 0xaa
 	g.disks = []modelDisk{{"disk0", data}}
 	s.small(s.A, name, "--protection", g.level, "--disk", "image="+s.file(name+".raw", string(data)))
@@ -96,8 +97,8 @@ func (g *modelGuest) data(size int) []byte {
 	return data
 }
 
-// do runs a command on the owner. It repeats the command only while vmctl asks to try again, or
-// while a new agent, whose peer is down, has to wait for its first lease.
+// mustRun runs a vmctl command on the owner and fails the test on error. It retries only while
+// vmctl says to try again, or while a restarted agent whose peer is down waits for its first lease.
 func (g *modelGuest) do(args ...string) {
 	g.t.Helper()
 	var out string
@@ -130,7 +131,7 @@ func (g *modelGuest) add(name, format string, size int) {
 	g.disks = append(g.disks, modelDisk{name, data})
 }
 
-// attach adds a raw file of the user, on the owner's host.
+// attach adds a user-supplied raw file on the owner's host as a path= disk.
 func (g *modelGuest) attach(name string, size int) {
 	dir, err := os.MkdirTemp(g.owner.Dir(), "user-")
 	g.must(err)
@@ -145,7 +146,7 @@ func (g *modelGuest) remove(i int) {
 	g.disks = slices.Delete(g.disks, i, i+1)
 }
 
-// move moves a disk to a directory of the owner, or back to the default one.
+// relocate moves disk i to a directory on the owner, or back to the default directory.
 func (g *modelGuest) move(i int, dir, format string) {
 	if dir != api.DefaultDirectory {
 		dir = filepath.Join(g.owner.Dir(), dir)
@@ -190,7 +191,7 @@ func (g *modelGuest) start() {
 	g.running = true
 }
 
-// losePeer kills the peer's agent, or cuts the power of its host.
+// losePeer kills the peer's agent or, if powerCut is set, cuts the power of the peer's host.
 func (g *modelGuest) losePeer(power bool) {
 	g.t.Logf("# %s goes down, power cut: %t", g.peer.Name, power)
 	if g.peerDown = true; power {
@@ -208,7 +209,7 @@ func (g *modelGuest) regainPeer() {
 	}
 }
 
-// needPeer waits until the owner hears the peer, for a command that cannot work without it.
+// awaitPeer brings the peer back if it is down, and waits until the owner can reach it.
 func (g *modelGuest) needPeer() {
 	g.regainPeer()
 	g.must(lab.Eventually(g.t.Context(), settles, func() error {
@@ -225,8 +226,9 @@ func (g *modelGuest) restartAgent(h *lab.Host) {
 	g.restart(h, func() {})
 }
 
-// converges has the guest run protected, and returns what is wrong: the pair must say PROTECTED,
-// the owner's disks must be the model's, and the replica must have exactly the same.
+// checkConverged starts and protects the guest if necessary, and returns a problem or "". Both
+// nodes must report PROTECTED, the owner's disks must match the model, and the replica must be
+// identical to them.
 func (g *modelGuest) converges() string {
 	g.t.Helper()
 	g.regainPeer()
@@ -289,7 +291,8 @@ func (g *modelGuest) compareDisks(v api.VM) string {
 	return ""
 }
 
-// replicaImages are the images that the peer's agent has open. The pair has only one guest.
+// replicaImages returns the disk images that the peer's agent has open. It assumes that the cluster
+// has only one guest.
 func (g *modelGuest) replicaImages() (images []string) {
 	links, err := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", g.peer.Agent().Pid))
 	g.must(err)
@@ -301,7 +304,7 @@ func (g *modelGuest) replicaImages() (images []string) {
 	return images
 }
 
-// read returns a disk as its guest sees it.
+// read returns the guest-visible content of a disk.
 func (g *modelGuest) read(d api.DiskFile) []byte {
 	if d.Format == "qcow2" {
 		raw := filepath.Join(g.dir, "converted")

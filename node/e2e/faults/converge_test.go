@@ -15,7 +15,8 @@ var (
 	convergeSteps = flag.Int("converge.steps", 14, "how many operations TestReplicaConverges runs")
 )
 
-// TestReplicaFollowsChanges: changes of disks that reach the peer together, or not at all.
+// TestReplicaFollowsChanges checks that the replica converges after disk changes that the peer
+// receives all at once, or misses altogether.
 func TestReplicaFollowsChanges(t *testing.T) {
 	regress(t, patientPair, []fault{
 		{"a resize and an add while the peer is down", "another size", func(s *site) string {
@@ -38,11 +39,12 @@ func TestReplicaFollowsChanges(t *testing.T) {
 	})
 }
 
-// TestReplicaConverges runs random operations on a guest that writes to its disk, without
-// waiting for the replica in between. Afterwards the pair must be PROTECTED with equal disks.
+// TestReplicaConverges runs random operations on a guest that writes to its disk, without waiting
+// for the replica in between. Afterwards both nodes must report PROTECTED and have identical disks.
 func TestReplicaConverges(t *testing.T) { convergeAtRandom(t, *convergeSeed, *convergeSteps) }
 
-// checkEvery is how many operations run in a row. A later one may hide what an earlier one broke.
+// opsPerCheck is the number of operations between convergence checks. Checking only at the end is
+// not enough, because a later operation may hide what an earlier one broke.
 const checkEvery = 20
 
 func convergeAtRandom(t *testing.T, seed uint64, steps int) {
@@ -51,7 +53,7 @@ func convergeAtRandom(t *testing.T, seed uint64, steps int) {
 		g, random := newModelGuest(s, "random"), rand.New(rand.NewPCG(seed, 0))
 		var deck []func()
 		for step := 1; step <= steps; step++ {
-			if len(deck) == 0 { // each kind of operation comes once before any is repeated
+			if len(deck) == 0 { // every kind of operation runs before the deck is refilled
 				deck = g.operations(random)
 				random.Shuffle(len(deck), func(i, j int) { deck[i], deck[j] = deck[j], deck[i] })
 			}
@@ -67,14 +69,15 @@ func convergeAtRandom(t *testing.T, seed uint64, steps int) {
 	}}})
 }
 
-// operations choose their arguments from the seed and the model alone, never from timing.
+// operations returns the operations to choose from. Their arguments depend only on the seed and the
+// model, never on timing, so that a seed can be replayed.
 func (g *modelGuest) operations(random *rand.Rand) []func() {
 	pick := func(words ...string) string { return words[random.IntN(len(words))] }
 	toss := func() bool { return random.IntN(2) == 0 }
 	resize := func() { g.resize(random.IntN(len(g.disks)), (1+random.IntN(3))*diskStep) }
 	remove := func() { g.remove(1 + random.IntN(len(g.disks)-1)) }
 	add := func() {
-		// Few names, so that a new disk often has the name of a removed one.
+		// There are few names, so that a new disk often reuses the name of a removed disk.
 		free := slices.DeleteFunc([]string{"data", "data-2", "logs"}, func(name string) bool {
 			return slices.ContainsFunc(g.disks, func(d modelDisk) bool { return d.name == name })
 		})

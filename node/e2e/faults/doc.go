@@ -1,7 +1,8 @@
-// Package faults shows what was wrong with the released version, and that it is mended.
+// Package faults holds end-to-end regression tests for the bugs of released versions, and crash
+// tests of disk replication.
 //
-// Each fault is brought about by the command line, as a user would meet it, on hosts that
-// have the released vmctl and on hosts that have this one: the first must show it, the
-// second must not. Faults that want a Linux guest are in package e2e, whose tests run with
-// the released vmctl, too, if they are told so.
+// Each bug is reproduced through the command line, as a user would hit it. The current version must
+// not show the bug. With the build tag "long", the case also runs on hosts with the released vmctl,
+// which must show it. Bugs that need a Linux guest are in package e2e, whose tests can also be run
+// against the released vmctl.
 package faults

@@ -15,7 +15,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// runs says what keeps a guest from running on a host.
+// checkRunning returns a check that the guest is running on h.
 func (s *site) runs(h *lab.Host, guest string) func() string {
 	return func() string {
 		v, err := h.API().VM(s.t.Context(), guest)
@@ -29,7 +29,7 @@ func (s *site) runs(h *lab.Host, guest string) func() string {
 	}
 }
 
-// reboot cuts a host's power, and has something done before it is back.
+// reboot cuts the power of h, calls whileDown, and powers h on again.
 func (s *site) reboot(h *lab.Host, meanwhile func()) {
 	s.t.Helper()
 	s.must(h.PowerCut(s.t.Context()))
@@ -37,14 +37,15 @@ func (s *site) reboot(h *lab.Host, meanwhile func()) {
 	s.must(h.PowerOn(s.t.Context()))
 }
 
-// TestHost: what happens to the guests of a host that is alone.
+// TestStandaloneHost checks that guests on a host without a peer start again after an external
+// signal or a reboot, and can be registered again after the database is lost.
 func TestHost(t *testing.T) {
 	try(t, alone, []fault{
 		{"a signal from outside ends a guest for good", "on request", func(s *site) string {
 			s.small(s.A, "signalled")
 			v, err := s.A.API().VM(s.t.Context(), "signalled")
 			s.must(err)
-			s.must(syscall.Kill(v.PID, syscall.SIGTERM)) // as needrestart has systemd do
+			s.must(syscall.Kill(v.PID, syscall.SIGTERM)) // as systemd does on behalf of needrestart
 			s.must(lab.Eventually(s.t.Context(), soon, func() error {
 				if now, err := s.A.API().VM(s.t.Context(), "signalled"); err != nil || now.PID == v.PID {
 					return fmt.Errorf("it still runs: %w", err)

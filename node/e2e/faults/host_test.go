@@ -10,12 +10,12 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// soon is how long things may take that come by themselves.
+// defaultTimeout limits the wait for something that the agents do on their own.
 const soon = 40 * time.Second
 
-// within says what is wrong as long as test does, for a bounded time. What the released
-// version is known to do wrong lasts: some seconds are enough to see it. Anything else may
-// be a step on its way there, and has all the time.
+// eventually polls check until it returns "" or the timeout expires, and returns the last result. A
+// release's known symptom is permanent, so polling ends early if the symptom shows after a sixth of
+// the timeout. Any other problem may be transient and gets the full timeout.
 func (s *site) within(bound time.Duration, test func() string) (wrong string) {
 	began := time.Now()
 	_ = lab.Eventually(s.t.Context(), bound, func() error {
@@ -29,7 +29,7 @@ func (s *site) within(bound time.Duration, test func() string) (wrong string) {
 	return wrong
 }
 
-// small makes and starts a guest that is next to nothing.
+// startSmallGuest creates and starts a guest with 32 MiB of RAM and no operating system.
 func (s *site) small(h *lab.Host, guest string, flags ...string) {
 	s.t.Helper()
 	if out, code := s.vmctl(h, append([]string{"vm", "create", guest, "--memory", "32M", "--start"}, flags...)...); code != 0 {
@@ -37,7 +37,7 @@ func (s *site) small(h *lab.Host, guest string, flags ...string) {
 	}
 }
 
-// restart ends a host's agent, and has something done before the next one starts.
+// restartAgent kills the agent of h, calls whileDown, and starts a new agent.
 func (s *site) restart(h *lab.Host, meanwhile func()) {
 	s.t.Helper()
 	s.must(h.KillAgent())
@@ -45,7 +45,8 @@ func (s *site) restart(h *lab.Host, meanwhile func()) {
 	s.must(h.StartAgent(s.t.Context()))
 }
 
-// rhel is QEMU as RHEL has it: other machines, and no device that tells of a panic.
+// rhelQEMUScript wraps QEMU to imitate RHEL's build, which has its own machine types and no
+// pvpanic-pci device.
 const rhel = `for arg; do
   case "$last $arg" in
   "-machine help") echo "pc-q35-rhel9.4.0     RHEL-9.4.0 PC (Q35 + ICH9, 2009)"; exit;;
@@ -60,7 +61,8 @@ done
 exec QEMU "$@"
 `
 
-// coming is a QEMU without what the present ones call deprecated.
+// futureQEMUScript wraps QEMU to imitate a future version that has dropped the options which are
+// deprecated today.
 const coming = `for arg; do
   case "$arg" in
   *debug-threads=on*|-mon|*script=no*) echo "$arg: invalid option" >&2; exit 1;;
@@ -69,7 +71,8 @@ done
 exec QEMU "$@"
 `
 
-// TestDistributions: guests start with the QEMUs that there are.
+// TestQEMUVariants checks that guests start with RHEL's QEMU, and with a QEMU that rejects
+// deprecated options.
 func TestDistributions(t *testing.T) {
 	with := func(script string) func(*site) string {
 		return func(s *site) string {

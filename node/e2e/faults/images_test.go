@@ -17,7 +17,7 @@ import (
 	"github.com/vishvananda/netns"
 )
 
-// inFiles runs shell commands in the directory of the site's files.
+// shellInDir runs shell commands in the site's scratch directory.
 func (s *site) inFiles(commands string) {
 	s.t.Helper()
 	cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", commands)
@@ -27,7 +27,7 @@ func (s *site) inFiles(commands string) {
 	}
 }
 
-// serveFiles serves the site's files on the loopback of host a.
+// serveFiles serves the site's scratch directory over HTTP on the loopback interface of host a.
 func (s *site) serveFiles() (url string) {
 	runtime.LockOSThread()
 	home, err := netns.Get()
@@ -54,11 +54,13 @@ func (s *site) firstDisk(guest string) []byte {
 	return data
 }
 
-// TestUntrustedImages: a download names a file of the host, on every way in.
+// TestUntrustedImages checks that every way of adding a downloaded image rejects one that refers to
+// a host file (a backing file or VMDK extent). For a local image, vmctl names the file instead.
 func TestUntrustedImages(t *testing.T) {
 	var url string
 	const refusal = "may not name other files"
-	// run wants the command to print a text; URL and DIR stand for the server and its directory.
+	// run returns a check that the command line prints want. URL and DIR are placeholders for the
+	// file server and its directory.
 	run := func(want, line string) func(*site) string {
 		return func(s *site) string {
 			fill := strings.NewReplacer("URL", url, "DIR", s.dir).Replace
@@ -110,7 +112,8 @@ func TestUntrustedImages(t *testing.T) {
 	})
 }
 
-// TestImportDialects: descriptions as other hypervisors write them.
+// TestImportDialects checks the import of OVF, VMX, libvirt, Proxmox and VirtualBox descriptions
+// with the quirks that those hypervisors write.
 func TestImportDialects(t *testing.T) {
 	imports := func(want, file, text string, flags ...string) func(*site) string {
 		return func(s *site) string {

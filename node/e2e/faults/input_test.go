@@ -11,11 +11,12 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// alone starts one host that is in no cluster.
+// startStandalone powers on host a, without a cluster.
 func alone(s *site) { s.must(s.A.PowerOn(s.t.Context())) }
 
-// image makes a file with a shell's commands beside a raw disk, disk.raw, and wants a
-// guest with it to be refused in words that name what the file is.
+// badImageFault returns a case that creates the file name with a shell command, which may use the
+// raw image disk.raw. Creating a guest from that file must print a message that says what kind of
+// file it is.
 func image(what, name, command string) fault {
 	return fault{"an image that is " + what, "it is done", func(s *site) string {
 		cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", "[ -e disk.raw ] || qemu-img create -q -f raw disk.raw 4M; "+command)
@@ -33,8 +34,8 @@ func image(what, name, command string) fault {
 	}}
 }
 
-// spec creates a guest from a spec file; word is what a refusal has to say, empty if it
-// is to be read.
+// expectSpecResult returns a check that creates a guest from a spec file. The output must contain
+// wantError; if wantError is empty, the command must succeed.
 func spec(text, word string) func(*site) string {
 	return func(s *site) string {
 		args := []string{"vm", "create", "-f", s.file("spec", text)}
@@ -45,7 +46,8 @@ func spec(text, word string) func(*site) string {
 	}
 }
 
-// TestInput: what people type and give to `vmctl vm create`.
+// TestCreateInput checks that `vmctl vm create` accepts or clearly rejects common mistakes in
+// images, spec files and flags.
 func TestInput(t *testing.T) {
 	try(t, alone, []fault{
 		image("packed with gzip", "disk.raw.gz", "gzip -k disk.raw"),
@@ -90,8 +92,9 @@ func TestInput(t *testing.T) {
 	})
 }
 
-// settings starts a host's agent with a config file, which is to be read whole, or to be
-// refused in words that name the mistake.
+// expectConfigResult returns a check that starts the agent of host a with a config file. Either the
+// log or an alarm must contain wantError, or the agent must start without alarms and applied must
+// report true.
 func settings(text, word string, taken func(api.Node) bool) func(*site) string {
 	return func(s *site) string {
 		if !s.A.Off() {
@@ -124,7 +127,8 @@ func settings(text, word string, taken func(api.Node) bool) func(*site) string {
 	}
 }
 
-// TestSettings: what people write into the config file.
+// TestConfigFileInput checks that the agent accepts or clearly rejects common mistakes in its
+// config file.
 func TestSettings(t *testing.T) {
 	any := func(api.Node) bool { return true }
 	try(t, alone, []fault{

@@ -19,7 +19,7 @@ import (
 
 const limitsConsole = "127.0.0.1:7443"
 
-// dialInside connects from within host a.
+// dialFromHostA dials from the network namespace of host a.
 func (s *site) dialInside(ctx context.Context, network, address string) (conn net.Conn, err error) {
 	err = lab.InNamespace(s.A.Namespace(), func() (err error) {
 		conn, err = new(net.Dialer).DialContext(ctx, network, address)
@@ -28,7 +28,8 @@ func (s *site) dialInside(ctx context.Context, network, address string) (conn ne
 	return conn, err
 }
 
-// consoleClient makes a token on a, and returns a function that sends a GET request with it.
+// consoleClient enables the web console on host a, creates a token with the given role, and returns
+// a function that sends GET requests with that token.
 func (s *site) consoleClient(role api.Role) func(ctx context.Context, path string) (*http.Response, error) {
 	s.t.Helper()
 	gate := api.Gate{Client: s.A.API()}
@@ -48,7 +49,7 @@ func (s *site) consoleClient(role api.Role) func(ctx context.Context, path strin
 	}
 }
 
-// agentPeak is the most memory that the agent of a has used, in MiB.
+// agentPeakRSS returns the peak resident memory of the agent on host a, in MiB.
 func (s *site) agentPeak() int {
 	s.t.Helper()
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.A.Agent().Pid))
@@ -58,7 +59,8 @@ func (s *site) agentPeak() int {
 	return peak >> 10
 }
 
-// TestClientLimits: what one client sends costs the agent little, and keeps nobody out.
+// TestClientLimits checks that a single client can neither inflate the agent's memory nor lock
+// other clients out.
 func TestClientLimits(t *testing.T) {
 	regress(t, alone, []fault{
 		{"a spec repeats one key", "the agent's peak", func(s *site) string {
@@ -75,7 +77,7 @@ func TestClientLimits(t *testing.T) {
 				s.must(err)
 				defer conn.Close()
 			}
-			ctx, cancel := context.WithTimeout(s.t.Context(), 7*time.Second) // before the idle ones time out
+			ctx, cancel := context.WithTimeout(s.t.Context(), 7*time.Second) // expires before the idle connections time out
 			defer cancel()
 			response, err := get(ctx, "/v1/status")
 			if err != nil {

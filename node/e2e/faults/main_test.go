@@ -15,10 +15,10 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// today is the current version's binary.
+// currentBinary is the path of the vmctl binary built from this tree.
 var today string
 
-// withReleases is set by the build tag "long".
+// withReleases makes the cases run against released versions too. The build tag "long" sets it.
 var withReleases bool
 
 func TestMain(m *testing.M) {
@@ -47,32 +47,35 @@ func prepare(m *testing.M) (int, error) {
 	return m.Run(), nil
 }
 
-// fault is something that the released version did wrong.
+// fault is one test case, usually a bug of a released version.
 type fault struct {
 	what  string
-	shows string             // a part of what its user sees
-	try   func(*site) string // what is wrong; nothing if all is well
+	shows string             // substring of the problem that the release must show
+	try   func(*site) string // returns the observed problem, or "" if there is none
 }
 
-// site is a lab whose hosts have one of the two programs.
+// site is the test fixture: a lab whose hosts run either the current version or a release.
+//
+// By convention, helpers that check something return a description of the problem, or "" on
+// success. They do not fail the test, because a release is expected to show the problem.
 type site struct {
 	*lab.Lab
-	t       *testing.T      // of the fault that is tried
-	shows   string          // of that fault
-	dir     string          // for files
-	debian  *container.Host // a, if it has systemd and vmctl's package
-	upgrade string          // the package that it gets next
+	t       *testing.T      // the running case
+	shows   string          // symptom of the running case
+	dir     string          // scratch directory
+	debian  *container.Host // host a, if it is a systemd container with the vmctl package
+	upgrade string          // path of the package to upgrade that host to
 }
 
-// try is regress for faults of the first release.
+// regressFirstRelease is like regress, but for bugs of the first release.
 func try(t *testing.T, prepare func(*site), faults []fault) {
 	t.Helper()
 	compare(t, lab.FirstRelease, prepare, faults)
 }
 
-// regress provokes faults of the latest release, in order, in one lab that prepare has set
-// up. The current version must not show them. With the tag "long" the release runs in a
-// second lab and must show each of them.
+// regress reproduces bugs of the latest release, in order, in one lab that prepare has set up. The
+// current version must not show them. With the build tag "long", the release also runs, in a second
+// lab, and must show each symptom.
 func regress(t *testing.T, prepare func(*site), faults []fault) {
 	t.Helper()
 	compare(t, lab.LatestRelease, prepare, faults)
@@ -118,7 +121,7 @@ func provoke(t *testing.T, program string, prepare func(*site), faults []fault) 
 	}
 }
 
-// released reports whether the hosts run a release and not the current version.
+// isRelease reports whether the hosts run a release rather than the current version.
 func (s *site) released() bool { return s.Binary != today }
 
 func (s *site) must(err error) {
@@ -128,7 +131,7 @@ func (s *site) must(err error) {
 	}
 }
 
-// vmctl is what a user of a host reads when he has typed a command, and its exit code.
+// vmctl runs a command against the agent of h and returns the combined output and the exit code.
 func (s *site) vmctl(h *lab.Host, args ...string) (string, int) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
@@ -142,7 +145,7 @@ func (s *site) vmctl(h *lab.Host, args ...string) (string, int) {
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// works wants a command to succeed.
+// expectSuccess returns a check that the command succeeds on host a.
 func works(args ...string) func(*site) string {
 	return func(s *site) string {
 		if out, code := s.vmctl(s.A, args...); code != 0 {
@@ -152,7 +155,9 @@ func works(args ...string) func(*site) string {
 	}
 }
 
-// says wants a command to be refused, or to warn, in words that name the cause.
+// expectOutput returns a check that the command's output on host a contains want, whatever the exit
+// code. If the command succeeds without printing want, the problem starts with "it is done", which
+// many cases use as their symptom.
 func says(word string, args ...string) func(*site) string {
 	return func(s *site) string {
 		switch out, code := s.vmctl(s.A, args...); {
@@ -166,7 +171,7 @@ func says(word string, args ...string) func(*site) string {
 	}
 }
 
-// file writes one and returns its path.
+// writeFile writes a file in the scratch directory and returns its path.
 func (s *site) file(name, text string) string {
 	s.t.Helper()
 	path := filepath.Join(s.dir, name)

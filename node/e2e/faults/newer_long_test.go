@@ -13,8 +13,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// newer gives a host the QEMU that VMCTL_NEWER_QEMU names (`make newer-qemu`), before it is
-// switched on.
+// useNewerQEMU restarts the agent of h with the QEMU that VMCTL_NEWER_QEMU names (see `make
+// newer-qemu`). The sandbox is disabled on that host.
 func (s *site) newer(h *lab.Host) {
 	s.t.Helper()
 	s.restart(h, func() {
@@ -25,7 +25,8 @@ func (s *site) newer(h *lab.Host) {
 	})
 }
 
-// tried waits until a guest's peer has tried to load its state, and says what was wrong.
+// expectStateLoads returns a check that starts a protected guest on host b and waits until the
+// peer's compatibility check has tried to load the guest's device state. The state must load.
 func tried(guest string, flags ...string) func(*site) string {
 	return func(s *site) string {
 		s.small(s.B, guest, append(flags, "--protection", "resume")...)
@@ -51,7 +52,7 @@ func tried(guest string, flags ...string) func(*site) string {
 	}
 }
 
-// TestNewerQEMU: a pair is upgraded host by host, from QEMU 7.2 to 10.
+// TestNewerQEMU checks that protection keeps working during a rolling upgrade from QEMU 7.2 to 10.
 func TestNewerQEMU(t *testing.T) {
 	if os.Getenv("VMCTL_NEWER_QEMU") == "" {
 		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
@@ -72,12 +73,12 @@ func TestNewerQEMU(t *testing.T) {
 				return wrong
 			}
 			works("vm", "reset", "seen")(s)
-			time.Sleep(3 * time.Second) // the picture of before is gone
+			time.Sleep(3 * time.Second) // let the reset clear the old screen content
 			return s.within(soon, func() string {
 				v, err := s.A.API().VM(s.t.Context(), "seen")
 				s.must(err)
 				screen, err := lab.LookAt(s.t.Context(), v.VNCSocket)
-				if err != nil || screen.Width != 720 { // the firmware's text; QEMU shows 640x480 where nobody draws
+				if err != nil || screen.Width != 720 { // VGA text mode is 720 wide; an uninitialized display is 640x480
 					return fmt.Sprintf("nobody has drawn on it: %dx%d, %v", screen.Width, screen.Height, err)
 				}
 				return ""

@@ -2,7 +2,8 @@ package faults
 
 import "testing"
 
-// TestOfflineEditMigrates: the user edits a disk of a stopped guest whose replica is complete.
+// TestOfflineEditMigrates checks that offline migration carries over an edit that the user made to
+// the disk of a stopped guest, although the replica was in sync when the guest stopped.
 func TestOfflineEditMigrates(t *testing.T) {
 	migrated := func(s *site, u userDisk) string {
 		u.do(s.A, "vm", "start", u.guest)

@@ -29,7 +29,7 @@ import (
 
 const fillerEvents = 19_000
 
-// pairedWithHistory is paired, with a full event log and a protected guest on a.
+// formWithFullEventLog forms a cluster in which host a has a full event log and a protected guest.
 func pairedWithHistory(s *site) {
 	s.must(s.Form(s.t.Context()))
 	s.restart(s.A, func() {
@@ -49,7 +49,7 @@ func pairedWithHistory(s *site) {
 	s.protected(s.A, "till")
 }
 
-// agentCPU is the processor time that the agent of a has used.
+// agentCPUTime returns the CPU time that the agent on host a has used.
 func (s *site) agentCPU() (used time.Duration) {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", s.A.Agent().Pid))
 	s.must(err)
@@ -63,8 +63,9 @@ func (s *site) agentCPU() (used time.Duration) {
 
 var leaseTrouble = regexp.MustCompile(`event=(lease-expir[a-z]*|guard-failed|rpo-exceeded|peer-lost)\s`)
 
-// TestReadersDoNotStarveLeases has 400 clients with the lowest role make the most costly calls.
-// Meanwhile an administrator is served, and the command line of the release gets every event.
+// TestReadersDoNotStarveLeases checks that 400 clients with the viewer role cannot disturb leases
+// or replication by making the most expensive API calls. Meanwhile an administrator must be served,
+// and both the current and the released CLI must receive every event.
 func TestReadersDoNotStarveLeases(t *testing.T) {
 	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
 	if err != nil {
@@ -98,7 +99,7 @@ func TestReadersDoNotStarveLeases(t *testing.T) {
 				}
 			})
 		}
-		task.Pause(ctx, 3*time.Second) // the load builds up
+		task.Pause(ctx, 3*time.Second) // let the load build up
 		if response, err := admin(ctx, "/v1/status"); err != nil || response.Body.Close() != nil || response.StatusCode != http.StatusOK {
 			wrong = append(wrong, fmt.Sprintf("the administrator gets %v, %v", response, err))
 		}

@@ -15,14 +15,15 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// paired makes a cluster of two hosts and a witness, with a protected guest on b.
+// formWithProtectedGuest forms a cluster of two hosts and a witness, with the protected guest
+// "there" on host b.
 func paired(s *site) {
 	s.must(s.Form(s.t.Context()))
 	s.small(s.B, "there", "--protection", "resume", "--disk", "1M")
 	s.protected(s.B, "there")
 }
 
-// ip changes the network of a host.
+// ip runs an ip(8) command in the network namespace of h.
 func (s *site) ip(h *lab.Host, line string) {
 	s.t.Helper()
 	if out, err := exec.CommandContext(s.t.Context(), "ip", append([]string{"-n", h.Namespace()}, strings.Fields(line)...)...).CombinedOutput(); err != nil {
@@ -30,7 +31,7 @@ func (s *site) ip(h *lab.Host, line string) {
 	}
 }
 
-// hides wants what the other host says to have none.
+// expectOutputLacks returns a check that the command's output on host b does not contain unwanted.
 func hides(word string, args ...string) func(*site) string {
 	return func(s *site) string {
 		if out, _ := s.vmctl(s.B, args...); strings.Contains(out, word) {
@@ -42,7 +43,8 @@ func hides(word string, args ...string) func(*site) string {
 
 var spans = regexp.MustCompile(`[0-9.]+m?s\b`)
 
-// TestStatus: what a pair says of itself.
+// TestStatusReporting checks that a cluster's status, events and alarms are accurate and free of
+// noise.
 func TestStatus(t *testing.T) {
 	try(t, paired, []fault{
 		{"each start of a guest raises an alarm", "unprotected", hides("unprotected", "events")},
@@ -76,7 +78,7 @@ func TestStatus(t *testing.T) {
 				return nil
 			}))
 			s.must(s.Heal(s.t.Context()))
-			for said := text(); said != ""; said = text() { // it stands for 3 s more
+			for said := text(); said != ""; said = text() { // the alarm stays active for 3 s more
 				var ages []time.Duration
 				for _, span := range spans.FindAllString(said, -1) {
 					age, err := time.ParseDuration(span)
@@ -102,7 +104,7 @@ func TestStatus(t *testing.T) {
 			return hides("warning  guest-", "events", "--vm", "there")(s)
 		}},
 		{"a resync shows an old reason", "it is copied, and says", func(s *site) string {
-			const slow = 30_000_000 // bits a second: the copy takes 10 s
+			const slow = 30_000_000 // bit/s; the resync takes about 10 s
 			replica := func(test func(api.Replica) bool) (reason string) {
 				s.t.Helper()
 				s.must(lab.Eventually(s.t.Context(), 20*time.Second, func() error {
@@ -123,7 +125,7 @@ func TestStatus(t *testing.T) {
 			s.must(s.B.Slow(s.t.Context(), slow))
 			s.small(s.A, "copied", "--protection", "restart", "--disk", "image="+s.file("data.raw", string(data)))
 			replica(copying)
-			s.must(s.B.Unplug(s.t.Context())) // and the link stays slow
+			s.must(s.B.Unplug(s.t.Context())) // the link stays slow after replugging
 			replica(func(r api.Replica) bool { return r.Reason != "" })
 			s.must(s.B.Plug(s.t.Context()))
 			if reason := replica(copying); reason != "" {
@@ -134,7 +136,8 @@ func TestStatus(t *testing.T) {
 	})
 }
 
-// TestProtected: a guest is called protected if the other host can run it.
+// TestProtectedStatus checks that status reports PROTECTED only if the peer could really run the
+// guest.
 func TestProtected(t *testing.T) {
 	notProtected := func(word string) func(*site) string {
 		return func(s *site) string {
@@ -174,8 +177,8 @@ nft add rule ip filter FORWARD oifname docker0 accept`
 		}},
 		{"it is shutting down", "it says PROTECTED", func(s *site) (wrong string) {
 			s.ip(s.B, "link add lonely0 type bridge")
-			s.small(s.B, "stays", "--nic", "bridge=lonely0") // it does not listen, and cannot be moved
-			works("vm", "rm", "--force", "there")(s)         // it would go to a, where nothing protects it
+			s.small(s.B, "stays", "--nic", "bridge=lonely0") // ignores the power button and cannot migrate
+			works("vm", "rm", "--force", "there")(s)         // would otherwise move to a and be unprotected there
 			s.small(s.A, "here", "--protection", "restart", "--disk", "1M")
 			s.protected(s.A, "here")
 			down := exec.Command(s.Binary, "--socket", s.B.Socket(), "node", "shutdown")
@@ -192,14 +195,15 @@ nft add rule ip filter FORWARD oifname docker0 accept`
 	})
 }
 
-// TestOutside: what is wrong outside does not stop a host's guests.
+// TestHostNetworkChanges checks that a missing or changed address, a DNS failure or a new hostname
+// does not keep the agent from starting and running its guests.
 func TestOutside(t *testing.T) {
 	try(t, func(s *site) {
 		s.must(s.Form(s.t.Context()))
 		s.small(s.B, "there")
 	}, []fault{
 		{"the address is not there yet", "cannot assign requested address", func(s *site) string {
-			s.must(s.B.PowerCut(s.t.Context())) // with the cable out there is none by DHCP
+			s.must(s.B.PowerCut(s.t.Context())) // leaves the cable unplugged, so DHCP would give no address
 			s.ip(s.B, "addr del "+s.B.Addr+"/24 dev br0")
 			s.must(s.B.Launch())
 			wrong := s.serves(s.B)

@@ -12,7 +12,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// protected waits until a guest has all the protection that it was given.
+// awaitProtected waits until the guest's replica is in sync for its protection level.
 func (s *site) protected(h *lab.Host, guest string) {
 	s.t.Helper()
 	s.must(lab.Eventually(s.t.Context(), 30*time.Second, func() error {
@@ -24,7 +24,8 @@ func (s *site) protected(h *lab.Host, guest string) {
 	}))
 }
 
-// shows wants what a command prints to have a word.
+// expectOutputWithin returns a check that repeats the command on host a until its output contains
+// want or the timeout expires.
 func shows(word string, bound time.Duration, args ...string) func(*site) string {
 	return func(s *site) string {
 		return s.within(bound, func() string {
@@ -36,7 +37,8 @@ func shows(word string, bound time.Duration, args ...string) func(*site) string 
 	}
 }
 
-// TestSlips: tokens, addresses and agents that people mistake or forget.
+// TestSetupMistakes checks the error messages for the wrong kind of token, a missing fence agent
+// and a malformed listen address.
 func TestSlips(t *testing.T) {
 	token := func(s *site, h *lab.Host, args ...string) string {
 		out, _ := s.vmctl(h, args...)
@@ -64,7 +66,8 @@ func TestSlips(t *testing.T) {
 	})
 }
 
-// agent starts a host's agent by a shell, with flags of its own.
+// launchAgent replaces the agent of h by one with the given flags, in its own UTS namespace. A
+// shell runs prelude before it executes the agent.
 func (s *site) agent(h *lab.Host, before string, flags ...string) {
 	s.t.Helper()
 	if !h.Off() {
@@ -77,7 +80,8 @@ func (s *site) agent(h *lab.Host, before string, flags ...string) {
 	s.must(h.LaunchInstead(cmd))
 }
 
-// serves says what keeps an agent from serving.
+// expectServing waits until the agent of h answers API requests. On timeout it returns the end of
+// the agent's log.
 func (s *site) serves(h *lab.Host) string {
 	return s.within(soon, func() string {
 		if _, err := h.API().Status(s.t.Context()); err != nil {
@@ -87,7 +91,7 @@ func (s *site) serves(h *lab.Host) string {
 	})
 }
 
-// hears says whether a hears b.
+// expectPeerReachable waits until host a can reach host b, and returns a problem on timeout.
 func hears(s *site) string {
 	return s.within(soon, func() string {
 		cluster, err := s.A.API().Cluster(s.t.Context())

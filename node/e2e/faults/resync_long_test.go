@@ -27,7 +27,8 @@ var (
 
 const dataBytes = 256 << 20
 
-// withData starts a protected guest whose disk is full of data, and which writes to its first bytes.
+// startWritingGuest starts a protected guest whose disk is full of data. The guest keeps writing to
+// the first writeRange bytes of the disk.
 func withData(s *site, guest string, written int64, flags ...string) userDisk {
 	s.t.Helper()
 	u := userDisk{site: s, guest: guest, format: "raw"}
@@ -39,7 +40,8 @@ func withData(s *site, guest string, written int64, flags ...string) userDisk {
 	return u
 }
 
-// roles waits until the guest runs with a complete replica, and returns its owner and the peer.
+// awaitRoles waits until the guest runs with its replica in sync, and returns the owner and the
+// peer.
 func (u userDisk) roles() (owner, peer *lab.Host) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 2*time.Minute, func() error {
@@ -60,14 +62,15 @@ func (u userDisk) roles() (owner, peer *lab.Host) {
 	return owner, peer
 }
 
-// startIfGivenUp starts a guest that has reached its restart limit.
+// startIfGivenUp starts the guest if it has reached its restart limit.
 func (u userDisk) startIfGivenUp(h *lab.Host) {
 	if v, err := h.API().VM(u.t.Context(), u.guest); err == nil && strings.Contains(v.Reason, "start it by hand") {
 		u.vmctl(h, "vm", "start", u.guest)
 	}
 }
 
-// awaitHotSet waits until the activity log has recorded a write. The release has no such log.
+// awaitHotSet waits until the activity log has recorded a write. It does not wait on a release,
+// which has no activity log.
 func (u userDisk) awaitHotSet(owner *lab.Host) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 30*time.Second, func() error {
@@ -96,11 +99,12 @@ func (u userDisk) ledger(h *lab.Host) string {
 	return filepath.Join(h.StateDir(), "guests", u.show(h).UUID, "ledger")
 }
 
-// awaitSeal waits until a host's stored ledger has the state "idle", in which its seals are valid.
+// awaitSeal waits until the stored ledger on h is in the state "idle", the only state in which its
+// seals are valid.
 func (u userDisk) awaitSeal(h *lab.Host) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 30*time.Second, func() error {
-		if !lab.Contains(u.ledger(h), "\xa5state\xa4idle") { // two msgpack strings
+		if !lab.Contains(u.ledger(h), "\xa5state\xa4idle") { // msgpack key and value
 			return fmt.Errorf("%s has not sealed its images", h.Name)
 		}
 		return nil
@@ -122,7 +126,8 @@ func (u userDisk) hash(path string) string {
 	return fmt.Sprintf("%x", sum.Sum(nil))
 }
 
-// equal pauses the guest and hashes the whole image on both hosts.
+// compareImages pauses the guest and hashes the whole image on both hosts. It returns the owner's
+// hash, and a problem if the hashes differ.
 func (u userDisk) equal(owner, peer *lab.Host) (sum, wrong string) {
 	u.t.Helper()
 	u.do(owner, "vm", "pause", u.guest)
@@ -136,7 +141,7 @@ func (u userDisk) equal(owner, peer *lab.Host) (sum, wrong string) {
 	return sum, wrong
 }
 
-// lastEvent returns the guest's newest event of a kind on a host.
+// lastEvent returns the guest's newest event of the given kind on h.
 func (u userDisk) lastEvent(h *lab.Host, kind string) (last api.Event) {
 	u.t.Helper()
 	u.must(h.API().Events(u.t.Context(), api.EventFilter{}, func(e api.Event) error {
@@ -148,7 +153,8 @@ func (u userDisk) lastEvent(h *lab.Host, kind string) (last api.Event) {
 	return last
 }
 
-// readsLittle reports an action after which the hosts have read much of the disk.
+// expectPartialRead runs action and waits until the replica is in sync. It returns a problem if the
+// hosts have read more than half the size of the disk, or if the images differ.
 func (u userDisk) readsLittle(action func()) string {
 	u.t.Helper()
 	before, err := u.Reads(u.t.Context())
@@ -164,7 +170,8 @@ func (u userDisk) readsLittle(action func()) string {
 	return wrong
 }
 
-// TestResyncReadsWhatChanged has a guest that writes to 8 MiB of its disk.
+// TestResyncReadsWhatChanged checks that the resync after a restart, migration, power cut or
+// failover is partial. The guest writes to only 8 MiB of its disk.
 func TestResyncReadsWhatChanged(t *testing.T) {
 	const everything = "all data was read"
 	var u userDisk
@@ -198,7 +205,8 @@ func TestResyncReadsWhatChanged(t *testing.T) {
 	})
 }
 
-// TestSnapshotsReadWhatChanged takes a snapshot after each event, and compares its export with the disk.
+// TestSnapshotsReadWhatChanged checks that snapshots stay incremental across restarts, migration,
+// power cuts and failover, and that an exported snapshot matches the disk.
 func TestSnapshotsReadWhatChanged(t *testing.T) {
 	var u userDisk
 	after := func(name string, action func(owner, peer *lab.Host)) fault {
@@ -242,7 +250,9 @@ func TestSnapshotsReadWhatChanged(t *testing.T) {
 	})
 }
 
-// TestResyncFallsBack makes the ledger unusable in each way, and changes a block behind it.
+// TestResyncFallsBack checks the fallback to a full resync when an image was edited behind the
+// ledger's back, or when the ledger is damaged or belongs to the peer. The event must give the
+// reason, and the images must end up identical.
 func TestResyncFallsBack(t *testing.T) {
 	var u userDisk
 	pattern := 0
@@ -289,9 +299,10 @@ func TestResyncFallsBack(t *testing.T) {
 	})
 }
 
-// TestRandomCrashes cuts power and kills processes at random moments under a guest that writes
-// all over its disk, with a hot set that cools all the time. Every second round has a second
-// fault, during the resync or before it. Host b has the newer QEMU.
+// TestRandomCrashes checks that the replica is identical to the disk after power cuts and process
+// kills at random moments, and that at least half of the resyncs are partial. The guest writes to
+// more than its hot set can cover, so extents keep leaving the activity log. About half of the
+// rounds inject a second fault before or during the resync. Host b runs the newer QEMU.
 func TestRandomCrashes(t *testing.T) {
 	if os.Getenv("VMCTL_NEWER_QEMU") == "" {
 		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
@@ -299,7 +310,7 @@ func TestRandomCrashes(t *testing.T) {
 	provoke(t, today, func(s *site) { formedWithLongLeases(s); s.newer(s.B) }, []fault{{what: "the copies are equal", try: func(s *site) string {
 		u := withData(s, "db", dataBytes/2, "--hot-set", "64M", "--resync-rate", "40M")
 		random := rand.New(rand.NewPCG(*crashSeed, 28))
-		// The random moment of a fault is the subject; no assertion depends on these delays.
+		// These sleeps randomize the moment of a fault; no assertion depends on them.
 		wait := func(limit time.Duration) { time.Sleep(time.Duration(random.Int64N(int64(limit)))) }
 		id := u.show(s.A).UUID
 		faults := []struct {
@@ -314,7 +325,7 @@ func TestRandomCrashes(t *testing.T) {
 			{"kill of the owner's agent", func(owner, _ *lab.Host) { s.restart(owner, func() { wait(3 * time.Second) }) }},
 			{"kill of the peer's agent", func(_, peer *lab.Host) { s.restart(peer, func() { wait(time.Second) }) }},
 			{"kill of QEMU", func(_, _ *lab.Host) {
-				s.must(lab.Eventually(t.Context(), 2*time.Minute, func() error { // it may be restarting, or have failed over
+				s.must(lab.Eventually(t.Context(), 2*time.Minute, func() error { // the guest may be restarting, or may have failed over
 					for _, h := range []*lab.Host{s.A, s.B} {
 						u.startIfGivenUp(h)
 						if pid := h.QEMU(t.Context(), id); pid != 0 {

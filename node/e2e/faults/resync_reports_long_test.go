@@ -19,7 +19,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// idleGuest starts a protected guest that never writes to its empty disk.
+// startIdleGuest starts a protected guest that never writes to its empty disk.
 func idleGuest(s *site, guest string) userDisk {
 	s.t.Helper()
 	s.small(s.A, guest, "--protection", "restart", "--disk", "8M")
@@ -29,7 +29,7 @@ func idleGuest(s *site, guest string) userDisk {
 
 func (u userDisk) remove() { u.do(u.A, "vm", "rm", "--force", u.guest) }
 
-// await fails the case unless a condition is met soon.
+// await fails the test unless check returns "" within defaultTimeout.
 func (u userDisk) await(test func() string) {
 	u.t.Helper()
 	if wrong := u.within(soon, test); wrong != "" {
@@ -50,7 +50,8 @@ func (u userDisk) awaitWrites(owner *lab.Host) {
 	})
 }
 
-// resynced runs an action, waits for the resync that follows it, and returns the roles then.
+// resyncAfter runs action, waits for the resync that follows, and returns the current owner and
+// peer.
 func (u userDisk) resynced(action func()) (owner, peer *lab.Host) {
 	u.t.Helper()
 	began := time.Now()
@@ -64,7 +65,8 @@ func (u userDisk) resynced(action func()) (owner, peer *lab.Host) {
 	return owner, peer
 }
 
-// stopSealed stops the guest on host a, and waits until both hosts have sealed their images.
+// stopAndAwaitSeals stops the guest on host a and waits until both hosts have sealed their images
+// in the ledger.
 func (u userDisk) stopSealed() {
 	u.t.Helper()
 	u.do(u.A, "vm", "stop", u.guest, "--timeout", "1s")
@@ -72,23 +74,25 @@ func (u userDisk) stopSealed() {
 	u.awaitSeal(u.B)
 }
 
-// baseSnapshot takes a snapshot that later ones can be incremental to, on either host.
+// takeBaseSnapshot takes a snapshot and waits until both hosts have it, so that later snapshots can
+// be incremental on either host.
 func (u userDisk) baseSnapshot(owner *lab.Host, name string) {
 	u.t.Helper()
 	u.do(owner, "snapshot", "create", u.guest, name)
 	u.awaitSnapshotCopies(owner)
 }
 
-// differs reports an image whose content is not that of a disk.
+// compareWithDisk returns a problem if the image at path differs from disk in content or size.
 func (u userDisk) differs(what, path, format string, disk api.DiskFile) string {
 	out, err := exec.CommandContext(u.t.Context(), "qemu-img", "compare", "-U", "-f", format, "-F", disk.Format, path, disk.Path).CombinedOutput()
-	if err != nil || bytes.Contains(out, []byte("size mismatch")) { // which is only a warning if the rest is zero
+	if err != nil || bytes.Contains(out, []byte("size mismatch")) { // qemu-img only warns if the extra part is zero
 		return fmt.Sprintf("%s differs from disk %s: %v: %s\n", what, disk.Name, err, bytes.TrimSpace(out))
 	}
 	return ""
 }
 
-// copiesEqual pauses the guest, and compares each disk with its replica and with a new snapshot.
+// expectCopiesEqual pauses the guest and compares each disk with its replica and with a new
+// snapshot.
 func (u userDisk) copiesEqual() (wrong string) {
 	u.t.Helper()
 	owner, peer := u.roles()
@@ -96,7 +100,7 @@ func (u userDisk) copiesEqual() (wrong string) {
 	defer u.do(owner, "vm", "unpause", u.guest)
 	u.do(owner, "snapshot", "create", u.guest, "last")
 	for _, disk := range u.show(owner).Disks {
-		replicas, _ := filepath.Glob(filepath.Join(filepath.Dir(u.image(peer)), disk.Name+"*.raw")) // a restored disk has a longer name
+		replicas, _ := filepath.Glob(filepath.Join(filepath.Dir(u.image(peer)), disk.Name+"*.raw")) // a restored disk has a suffix in its name
 		if len(replicas) != 1 {
 			return fmt.Sprintf("the replicas of %s are %q", disk.Name, replicas)
 		}
@@ -110,12 +114,13 @@ func (u userDisk) copiesEqual() (wrong string) {
 	return strings.TrimSpace(wrong)
 }
 
-// TestCopiesStayEqual has scenarios in which other products' bitmaps have missed changes. Each
-// has a guest of its own. Most write all over the disk, so that a later write seldom hides a missed one.
+// TestCopiesStayEqual checks that replicas and incremental snapshots match the disk in scenarios
+// where the dirty bitmaps of other products have missed changes. Each case has its own guest. Most
+// guests write all over the disk, so that a later write rarely hides a missed one.
 func TestCopiesStayEqual(t *testing.T) {
 	provoke(t, today, formedWithLongLeases, []fault{
 		{what: "online resize, power cut, offline resize and migration", try: func(s *site) string {
-			u := withData(s, "grown", dataBytes+64<<20) // the BIOS refuses writes beyond the size at boot
+			u := withData(s, "grown", dataBytes+64<<20) // the BIOS refuses writes beyond the size it saw at boot
 			defer u.remove()
 			u.baseSnapshot(s.A, "base")
 			u.resynced(func() { u.do(s.A, "vm", "disk", "resize", u.guest, "disk0", "+32M") })
@@ -134,7 +139,7 @@ func TestCopiesStayEqual(t *testing.T) {
 			defer u.remove()
 			u.baseSnapshot(s.A, "older")
 			u.awaitWrites(s.A)
-			u.baseSnapshot(s.A, "newer") // the replica still tracks it after the revert
+			u.baseSnapshot(s.A, "newer") // the replica still tracks this snapshot after the revert
 			u.resynced(func() { u.do(s.A, "snapshot", "restore", u.guest, "older", "--discard-current") })
 			u.resynced(func() { s.reboot(s.A, func() { u.await(s.runs(s.B, u.guest)) }) })
 			return u.copiesEqual()
@@ -181,7 +186,7 @@ func TestCopiesStayEqual(t *testing.T) {
 				}
 				return ""
 			})
-			u.do(s.A, "snapshot", "create", u.guest, "alone") // empties the dirty bitmap into the ledger
+			u.do(s.A, "snapshot", "create", u.guest, "alone") // flushes the dirty bitmap into the ledger
 			s.restart(s.A, func() {})
 			u.await(s.runs(s.A, u.guest))
 			u.awaitWrites(s.A)
@@ -203,7 +208,8 @@ func TestCopiesStayEqual(t *testing.T) {
 				}
 				return ""
 			})
-			// The hosts share a generation by now. Only the owner's ledger has the rest of the resync.
+			// Both hosts have the same generation by now. Only the owner's ledger records what
+			// remains to be resynced.
 			s.reboot(s.B, func() { u.do(s.A, "vm", "stop", u.guest, "--timeout", "1s") })
 			u.do(s.A, "vm", "set", u.guest, "--resync-rate", "0")
 			_, wrong := u.equal(u.resynced(func() { u.do(s.A, "vm", "start", u.guest) }))
@@ -257,7 +263,8 @@ func TestCopiesStayEqual(t *testing.T) {
 	})
 }
 
-// awaitDataFrom waits until the guest has written to the grown part of its raw disk.
+// awaitDataFrom waits until the guest's raw disk has data at or beyond offset, that is, in the part
+// that a resize added.
 func (u userDisk) awaitDataFrom(owner *lab.Host, offset int64) {
 	u.t.Helper()
 	image, err := os.Open(u.image(owner))
@@ -271,7 +278,8 @@ func (u userDisk) awaitDataFrom(owner *lab.Host, offset int64) {
 	})
 }
 
-// migratesUnchanged migrates the stopped guest from host a, and reports a disk that arrives with other content.
+// expectMigrationPreservesDisk migrates the stopped guest from host a to host b, and returns a
+// problem if the disk arrives with different content.
 func (u userDisk) migratesUnchanged() string {
 	u.t.Helper()
 	before := u.hash(u.image(u.A))

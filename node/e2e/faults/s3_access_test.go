@@ -24,8 +24,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// strictS3 serves the bucket "backups" on the lab's switch, to requests that have all of wants in
-// their signature or session token. It returns the URL of a place, and the server's certificate.
+// serveStrictS3 serves the bucket "backups" on the lab's switch. The server accepts only requests
+// whose Authorization header or session token contains every string in wants. serveStrictS3 returns
+// the URL of the backup target and, if secure is set, the path of the server's certificate.
 func (s *site) strictS3(secure bool, wants ...string) (place, ca string) {
 	backend := s3mem.New()
 	s.must(backend.CreateBucket("backups"))
@@ -60,7 +61,8 @@ func (s *site) strictS3(secure bool, wants ...string) (place, ca string) {
 	return "s3:" + server.URL + "/backups", s.file("ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})))
 }
 
-// awsEnv replaces the AWS settings of the commands that follow. The agents run already, and do not see them.
+// setAWSEnv replaces the AWS environment of subsequent vmctl commands. The agents are already
+// running and do not see the change.
 func (s *site) awsEnv(variables ...string) {
 	for _, variable := range os.Environ() {
 		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
@@ -74,7 +76,8 @@ func (s *site) awsEnv(variables ...string) {
 	}
 }
 
-// TestS3Access: buckets are opened with what users of the AWS CLI have.
+// TestS3Access checks that S3 targets work with the settings of the AWS CLI: session tokens, CA
+// bundles, regions and profiles.
 func TestS3Access(t *testing.T) {
 	regress(t, alone, []fault{
 		{"a session token is dropped", "wants the-token", func(s *site) string {

@@ -20,7 +20,8 @@ import (
 	packages "vmctl/packaging/package"
 )
 
-// releasedPackage is empty where there is no history to build it from. Two tests want it.
+// releasedPackage builds the first release's Debian package once and returns its path. The path is
+// empty if there is no Git history to build from.
 var releasedPackage = sync.OnceValues(func() (string, error) {
 	root, err := filepath.Abs("../../..")
 	if err != nil {
@@ -29,8 +30,8 @@ var releasedPackage = sync.OnceValues(func() (string, error) {
 	return lab.FirstRelease.Package(context.Background(), root)
 })
 
-// served makes a pair whose a is a Debian host with systemd, and has vmctl as its users
-// have it: the released package, which is upgraded later.
+// formWithSystemdHost forms a cluster in which host a is a Debian container with systemd. Host a
+// starts with the released package, as a user's host would, and is upgraded later.
 func served(s *site) {
 	ctx := s.t.Context()
 	root, err := filepath.Abs("../../..")
@@ -54,7 +55,7 @@ func served(s *site) {
 	s.must(err)
 }
 
-// inside runs a shell's commands on the Debian host and returns what they write.
+// debianShell runs a shell script in the Debian container and returns its output.
 func (s *site) inside(script string, args ...any) string {
 	s.t.Helper()
 	out, err := s.debian.Shell(s.t.Context(), script, args...)
@@ -63,7 +64,8 @@ func (s *site) inside(script string, args ...any) string {
 	return out
 }
 
-// process is what must stay the same of a guest: its QEMU, and when that was started.
+// qemuIdentity returns the PID and start time of the guest's QEMU process. The result changes if
+// the guest is restarted.
 func (s *site) process(uuid string) string {
 	s.t.Helper()
 	pid := s.A.Process(s.t.Context(), uuid)
@@ -71,12 +73,12 @@ func (s *site) process(uuid string) string {
 	if err != nil {
 		return "no process"
 	}
-	const startTime = 19 // after the name, which may have blanks
+	const startTime = 19 // field index after the command name, which may contain spaces
 	return fmt.Sprintf("process %d of tick %s", pid, strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))[startTime])
 }
 
-// idle waits until systemd has done what it was asked: `systemctl isolate` waits for the
-// start of its target alone, not for the units that it stops.
+// awaitSystemdIdle waits until systemd has no pending jobs. `systemctl isolate` waits only for its
+// target to start, not for the other units to stop.
 func (s *site) idle() {
 	s.t.Helper()
 	s.must(lab.Eventually(s.t.Context(), soon, func() error {
@@ -87,7 +89,8 @@ func (s *site) idle() {
 	}))
 }
 
-// spared says what became of a protected guest if it did not live through something.
+// expectGuestSurvives starts a protected guest and calls act with the name of the guest's systemd
+// unit. It returns a problem if the guest's QEMU process does not survive.
 func (s *site) spared(guest string, act func(unit string)) string {
 	s.t.Helper()
 	s.inside("vmctl vm create %s --memory 32M --protection resume --start", guest)
@@ -102,7 +105,7 @@ func (s *site) spared(guest string, act func(unit string)) string {
 	if after == before {
 		return s.within(soon, s.runs(s.A, guest))
 	}
-	_ = lab.Eventually(s.t.Context(), soon, func() error { // the agent sees the end a moment later, and then why
+	_ = lab.Eventually(s.t.Context(), soon, func() error { // the agent reports the exit, and then its reason, slightly later
 		if v, err = s.A.API().VM(s.t.Context(), guest); err == nil && (v.State == "running" || v.Reason == "") {
 			return errors.New("its end is not told")
 		}
@@ -111,7 +114,7 @@ func (s *site) spared(guest string, act func(unit string)) string {
 	return fmt.Sprintf("before %s, after %s; %s is %s: %s", before, after, guest, v.State, v.Reason)
 }
 
-// TestSystemd: what a host's own services do to its guests.
+// TestSystemd checks that needrestart, `systemctl isolate` and systemd-oomd do not kill guests.
 func TestSystemd(t *testing.T) {
 	try(t, served, []fault{
 		{"needrestart ends a protected guest after an upgrade", "on request", func(s *site) string {
@@ -137,7 +140,7 @@ func TestSystemd(t *testing.T) {
 			if said != "omit" {
 				return said
 			}
-			// What systemd-oomd reads.
+			// systemd-oomd reads an extended attribute of the cgroup, not the unit's property.
 			group, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", s.A.Process(s.t.Context(), v.UUID)))
 			s.must(err)
 			return omitted(string(group))
@@ -145,8 +148,8 @@ func TestSystemd(t *testing.T) {
 	})
 }
 
-// omitted says what is missing of the mark by which systemd-oomd knows a control group that
-// it must leave alone.
+// checkOOMDOmit returns a problem unless the cgroup has the attribute user.oomd_omit=1, which
+// exempts it from systemd-oomd. group is the content of /proc/PID/cgroup.
 func omitted(group string) string {
 	for line := range strings.Lines(group) {
 		path, plain := strings.CutPrefix(strings.TrimSpace(line), "0::")

@@ -11,7 +11,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestTakeovers: what becomes of guests that are taken over.
+// TestFailovers checks that a guest resumes although its bridge appears late, that repeated
+// failovers retain only the configured number of diverged disks, and that an in-sync replica takes
+// over after an outage of all hosts.
 func TestTakeovers(t *testing.T) {
 	try(t, paired, []fault{
 		{"a bridge that comes late costs the guest its memory", "guest-started", func(s *site) string {
@@ -19,14 +21,14 @@ func TestTakeovers(t *testing.T) {
 			s.small(s.A, "till", "--protection", "resume", "--nic", "bridge=till0")
 			s.protected(s.A, "till")
 			s.must(s.A.PowerCut(s.t.Context()))
-			time.Sleep(5 * time.Second) // b has tried
+			time.Sleep(5 * time.Second) // let b attempt the resume without the bridge
 			s.ip(s.B, "link add till0 type bridge")
 			patience := soon
-			if s.released() { // it has given up
+			if s.released() { // the release has given up by now
 				patience /= 6
 			}
 			if wrong := s.within(patience, s.runs(s.B, "till")); wrong != "" {
-				s.vmctl(s.B, "vm", "start", "till") // as its user would
+				s.vmctl(s.B, "vm", "start", "till") // as the user would
 			}
 			wrong := hides("guest-started", "events", "--vm", "till")(s)
 			s.must(s.A.PowerOn(s.t.Context()))
@@ -35,7 +37,7 @@ func TestTakeovers(t *testing.T) {
 		}},
 		{"five copies are kept, where two were asked for", "5 copies", func(s *site) string {
 			for _, h := range []*lab.Host{s.B, s.A, s.B, s.A, s.B} {
-				time.Sleep(2 * time.Second) // the released version calls it protected before the other host knows
+				time.Sleep(2 * time.Second) // the release reports the guest as protected before the peer knows
 				s.must(h.PowerCut(s.t.Context()))
 				other := s.A
 				if h == s.A {
@@ -69,7 +71,7 @@ func TestTakeovers(t *testing.T) {
 			}
 			s.must(s.W.PowerCut(ctx))
 			s.must(owner.PowerCut(ctx))
-			time.Sleep(9 * time.Second) // the other one stores that it is the owner's silence which it waits for
+			time.Sleep(9 * time.Second) // let the peer persist that it is waiting on the unreachable owner
 			s.must(other.PowerCut(ctx))
 			s.must(other.PowerOn(ctx))
 			s.must(s.W.PowerOn(ctx))

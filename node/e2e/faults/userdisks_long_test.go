@@ -15,12 +15,13 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// returned waits until the disk is in the user's file.
+// expectEventuallyInPlace waits until the disk is back in the user's file and contains the pattern.
 func (u userDisk) returned(pattern int) string {
 	return u.within(30*time.Second, func() string { return u.atHome(pattern) })
 }
 
-// liveTrip migrates the guest to host b and back while it runs, with a write in between.
+// liveRoundTrip live-migrates the guest to host b and back, and writes to the disk in between. The
+// disk must end up in the user's file, with the write and the original ownership.
 func (u userDisk) liveTrip(flags ...string) string {
 	migrate := append([]string{"migrate", u.guest}, flags...)
 	u.do(u.A, "vm", "start", u.guest)
@@ -162,7 +163,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 					if wrong := s.within(2*time.Minute, s.runs(s.B, u.guest)); wrong != "" {
 						s.t.Fatal(wrong)
 					}
-					u.tool("qemu-io", "-f", u.format, "-c", "write -P 2 1M 1M", u.path) // what b never received
+					u.tool("qemu-io", "-f", u.format, "-c", "write -P 2 1M 1M", u.path) // a write that b never received
 				}
 			})
 			for _, u := range guests {
@@ -189,7 +190,8 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 	})
 }
 
-// TestDiskAbandonedByRelease upgrades a pair in which the release has abandoned path= disks.
+// TestDiskAbandonedByRelease checks that, after an upgrade, the data of path= disks whose files the
+// release has abandoned is not lost and can be moved back to those files.
 func TestDiskAbandonedByRelease(t *testing.T) {
 	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
 	if err != nil {
@@ -207,7 +209,7 @@ func TestDiskAbandonedByRelease(t *testing.T) {
 			guests = append(guests, u)
 		}
 		s.Binary = today
-		s.A.Upgrade(today) // b keeps the release
+		s.A.Upgrade(today) // b stays on the release
 		s.must(s.A.KillAgent())
 		s.must(s.A.StartAgent(t.Context()))
 	}, []fault{
@@ -234,14 +236,15 @@ func TestDiskAbandonedByRelease(t *testing.T) {
 	})
 }
 
-// TestReturnIsInterrupted cuts the power while a disk is copied back to the user's qcow2 file.
+// TestCopyBackIsInterrupted checks that copying a disk back to the user's qcow2 file completes
+// after a power cut has interrupted it.
 func TestReturnIsInterrupted(t *testing.T) {
 	provoke(t, today, formedWithLongLeases, []fault{{"power cut", "", func(s *site) string {
 		u, hold := withUserDisk(s, "cut", "qcow2"), s.file("hold", "")
 		tool, err := exec.LookPath("qemu-img")
 		s.must(err)
 		s.must(s.A.Install("qemu-img", fmt.Sprintf("[ $1 = convert ] && [ -e %q ] && exec sleep 600\nexec %q \"$@\"\n", hold, tool)))
-		s.must(s.A.Install("qemu-nbd", fmt.Sprintf("exec %q \"$@\"\n", filepath.Join(filepath.Dir(tool), "qemu-nbd")))) // it is expected beside qemu-img
+		s.must(s.A.Install("qemu-nbd", fmt.Sprintf("exec %q \"$@\"\n", filepath.Join(filepath.Dir(tool), "qemu-nbd")))) // the agent looks for qemu-nbd next to qemu-img
 		s.must(s.A.KillAgent())
 		s.must(s.A.StartAgent(s.t.Context()))
 		u.write(s.A, 1)

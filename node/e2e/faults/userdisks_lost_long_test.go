@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// TestUserDeletesTheReplica: the user takes the path= file of a migrated guest for a leftover.
+// TestUserDeletesTheReplica checks that the replica is recreated when the user mistakes the path=
+// file of a migrated guest for a leftover and deletes it.
 func TestUserDeletesTheReplica(t *testing.T) {
 	provoke(t, today, func(s *site) { s.must(s.Form(s.t.Context())) }, []fault{
 		{"the replica is written to a deleted file", "", func(s *site) string {
@@ -29,7 +30,9 @@ func TestUserDeletesTheReplica(t *testing.T) {
 	})
 }
 
-// TestRestoreWithoutRoomChangesNothing: the host has memory for one running guest.
+// TestRestoreWithoutMemoryChangesNothing checks that a snapshot restore that admission control
+// refuses leaves the disk unchanged, even after the next start. The host has memory for one running
+// guest.
 func TestRestoreWithoutRoomChangesNothing(t *testing.T) {
 	provoke(t, today, func(s *site) {
 		s.must(s.A.Configure("guest-memory: 600M\n"))

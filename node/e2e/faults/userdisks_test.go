@@ -14,13 +14,14 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// userDisk is a guest with one disk, and the file that the disk should be in on host a.
+// userDisk is a guest with one disk. path and format describe the user's file on host a in which
+// the disk should be stored.
 type userDisk struct {
 	*site
 	guest, path, format string
 }
 
-// withUserDisk creates a stopped guest on host a with a path= disk in a directory of its own.
+// withUserDisk creates a stopped guest on host a with a path= disk in a new directory.
 func withUserDisk(s *site, guest, format string, flags ...string) userDisk {
 	s.t.Helper()
 	u := userDisk{s, guest, filepath.Join(s.dir, guest, "own."+format), format}
@@ -38,8 +39,8 @@ func (u userDisk) tool(args ...string) {
 	}
 }
 
-// do runs a command that must succeed. It repeats one that is refused because the previous
-// migration is still ending.
+// mustRun runs a vmctl command that must succeed, and returns its output. It retries while the
+// command is refused because the previous migration is still finishing.
 func (u userDisk) do(h *lab.Host, args ...string) (out string) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 20*time.Second, func() error {
@@ -61,14 +62,15 @@ func (u userDisk) show(h *lab.Host) api.VM {
 	return v
 }
 
-// write fills the second MiB of the stopped guest's disk with a byte.
+// writePattern fills the second MiB of the stopped guest's disk with the byte pattern.
 func (u userDisk) write(h *lab.Host, pattern int) {
 	u.t.Helper()
 	file := u.show(h).Disks[0]
 	u.tool("qemu-io", "-f", file.Format, "-c", fmt.Sprintf("write -P %d 1M 1M", pattern), file.Path)
 }
 
-// holds reports a file whose second MiB is not filled with a byte.
+// expectPattern returns a problem unless the second MiB of the image is filled with the byte
+// pattern.
 func (u userDisk) holds(path, format string, pattern int) string {
 	out, err := exec.CommandContext(u.t.Context(), "qemu-io", "-r", "-U", "-f", format, "-c", fmt.Sprintf("read -P %d 1M 1M", pattern), path).CombinedOutput()
 	if err != nil || strings.Contains(string(out), "failed") {
@@ -77,7 +79,8 @@ func (u userDisk) holds(path, format string, pattern int) string {
 	return ""
 }
 
-// atHome reports a disk that is not in the user's file, with that content.
+// expectInPlace returns a problem unless the disk is stored in the user's file and contains the
+// pattern.
 func (u userDisk) atHome(pattern int) string {
 	if file := u.show(u.A).Disks[0]; file.Path != u.path || file.Format != u.format {
 		return fmt.Sprintf("the disk is in %s (%s), not in %s", file.Path, file.Format, u.path)
@@ -85,7 +88,8 @@ func (u userDisk) atHome(pattern int) string {
 	return u.holds(u.path, u.format, pattern)
 }
 
-// only reports other files in the directory of the user's file.
+// expectOnlyFiles returns a problem unless the directory of the user's file comes to contain
+// exactly the given names, which must be sorted.
 func (u userDisk) only(names ...string) string {
 	return u.within(10*time.Second, func() string {
 		entries, err := os.ReadDir(filepath.Dir(u.path))
@@ -101,7 +105,7 @@ func (u userDisk) only(names ...string) string {
 	})
 }
 
-// owned reports a user's file that has lost its owner.
+// expectOwnershipKept returns a problem if the UID or GID of the user's file has changed.
 func (u userDisk) owned() string {
 	out, err := exec.CommandContext(u.t.Context(), "stat", "-Lc", "%u:%g", u.path).Output()
 	if err != nil || string(out) != "1234:1234\n" {
@@ -110,7 +114,7 @@ func (u userDisk) owned() string {
 	return ""
 }
 
-// vacated waits until host a has deleted its copy of the guest.
+// awaitSourceCleanup waits until host a has deleted its copy of the migrated guest's disks.
 func (u userDisk) vacated() {
 	u.t.Helper()
 	disks := filepath.Join(u.A.StateDir(), "guests", u.show(u.B).UUID, "disks")
@@ -122,7 +126,8 @@ func (u userDisk) vacated() {
 	}))
 }
 
-// roundTrip migrates the stopped guest to host b, writes to its disk, and migrates it back.
+// roundTrip migrates the stopped guest to host b, writes the pattern to its disk, and migrates it
+// back. The disk must end up in the user's file.
 func (u userDisk) roundTrip(pattern int) string {
 	u.do(u.A, "migrate", u.guest)
 	u.vacated()
@@ -131,7 +136,8 @@ func (u userDisk) roundTrip(pattern int) string {
 	return u.atHome(pattern)
 }
 
-// restored takes a snapshot, overwrites the disk, and restores the snapshot.
+// expectRestoreInPlace takes a snapshot, overwrites the disk, and restores the snapshot. The
+// restored disk must be in the user's file.
 func (u userDisk) restored() string {
 	u.write(u.A, 1)
 	u.do(u.A, "snapshot", "create", u.guest, "one")
@@ -143,7 +149,7 @@ func (u userDisk) restored() string {
 	return u.only(filepath.Base(u.path))
 }
 
-// withMovedDisk creates a stopped guest on host a, and moves its disk to a directory of its own.
+// withRelocatedDisk creates a stopped guest on host a and relocates its disk to a new directory.
 func withMovedDisk(s *site, guest, format string) userDisk {
 	u := userDisk{s, guest, filepath.Join(s.dir, guest, guest+"-disk0."+format), format}
 	s.must(os.Mkdir(filepath.Dir(u.path), 0o755))
@@ -152,13 +158,14 @@ func withMovedDisk(s *site, guest, format string) userDisk {
 	return u
 }
 
-// formedWithLongLeases makes a cluster whose leases outlast a busy test machine.
+// formWithLongLeases forms a cluster whose leases are long enough for a busy test machine.
 func formedWithLongLeases(s *site) {
 	s.must(s.Form(s.t.Context()))
 	userDisk{site: s}.do(s.A, "ha", "timing", "6s")
 }
 
-// TestDiskStaysInPlace covers stopped guests; TestDiskStaysInPlaceLong covers running ones.
+// TestDiskStaysInPlace checks that the disk of a stopped guest stays in the file that the user
+// chose across migrations and restores. TestDiskStaysInPlaceLong covers running guests.
 func TestDiskStaysInPlace(t *testing.T) {
 	const elsewhere = "the disk is in"
 	regress(t, formedWithLongLeases, []fault{
@@ -190,7 +197,7 @@ func TestDiskStaysInPlace(t *testing.T) {
 			if strings.Contains(shown, u.path) {
 				return "the spec names " + u.path
 			}
-			u.do(s.B, "vm", "set", u.guest, "--bus", "sata") // sends the disks as they are shown
+			u.do(s.B, "vm", "set", u.guest, "--bus", "sata") // sends the disks back as vm show reports them
 			out, left := u.do(s.A, "vm", "rm", u.guest), filepath.Join(s.B.StateDir(), "removed", "away-disk0.raw")
 			if !strings.Contains(out, left) || !strings.Contains(out, u.path) {
 				return "vm rm does not name what it leaves: " + out

@@ -8,9 +8,10 @@ import (
 	"testing"
 )
 
-// TestFilesOfOthers: a command must not take a file that something else deletes or depends on.
+// TestConflictingPaths checks that commands refuse a path that vmctl would later delete, or that
+// another disk depends on.
 func TestFilesOfOthers(t *testing.T) {
-	var inside string // the directory of a guest's disks
+	var inside string // the disk directory of guest "old"
 	run := func(want, line string) func(*site) string {
 		return func(s *site) string {
 			fill := strings.NewReplacer("INSIDE", inside, "DIR", s.dir).Replace

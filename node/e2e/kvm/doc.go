@@ -1,7 +1,7 @@
-// Package kvm tests guests under KVM, on machines that have none too.
+// Package kvm tests guests under KVM, even on machines that have no KVM.
 //
-// A QEMU emulates a host whose processors can run guests (AMD, SVM with nested
-// paging). A Debian kernel loads kvm-amd there, and this very test binary, started
-// once more inside, makes the lab and takes a guest through its life under KVM. The
-// test outside has a sub-test for each step, with the log from inside.
+// QEMU emulates a host with hardware virtualization (AMD SVM with nested paging), and a Debian
+// kernel loads kvm-amd on it. The same test binary then runs again inside that host, creates the
+// lab, and takes a guest through its life cycle under KVM. The outer test has one subtest for each
+// step, with the log from the inner run.
 package kvm

@@ -24,7 +24,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-// step is a part of the guests' lives. It begins where the step before it ended.
+// step is one stage of the inner test. It starts from the state that the previous step left.
 type step struct {
 	name string
 	run  func(*pair)
@@ -36,8 +36,8 @@ var (
 	onlyReads = step{"a guest with a SynIC that only reads", (*pair).reader}
 )
 
-// suites are the releases of Debian that the emulated host runs, with their steps. The kernel of
-// bookworm tracks dirty pages synchronously; trixie has the asynchronous mode and QEMU 10.
+// suites maps each Debian release that the emulated host can run to its steps. The bookworm kernel
+// tracks dirty pages synchronously; trixie has the asynchronous mode and QEMU 10.
 var suites = map[string][]step{
 	"bookworm": {
 		proof,
@@ -56,33 +56,35 @@ var suites = map[string][]step{
 	"trixie": {proof, fastPath, onlyReads},
 }
 
-// steps returns those of the chosen suite that -kvm.steps selects.
+// selectedSteps returns the steps of the chosen suite that match -kvm.steps. The first step, which
+// creates the lab, is always included.
 func steps() []step {
 	return slices.DeleteFunc(slices.Clone(suites[*suite]), func(s step) bool { return s.name != proof.name && !regexp.MustCompile(*only).MatchString(s.name) })
 }
 
-// patience is for whatever the emulated host does: it is slow, and so may be its own.
+// waitTimeout limits every wait in the emulated host. Emulation is slow, and so may be the test
+// machine.
 const patience = 2 * time.Minute
 
-// guest are the files of the second disk.
+// guestFiles are the test guest's files on the emulated host's second disk.
 var guest = lab.GuestFiles{Kernel: "/inner/kernel", Initrd: "/inner/initrd", AgentInitrd: "/inner/initrd.agent", Disk: "/inner/guest.raw"}
 
-// line has the guest work a little: each step costs an emulated host much.
+// kernelArgs selects a light workload, because guest work is expensive in an emulated host.
 var line = lab.KernelLine() + " guest.rate=2 guest.dirty=64K"
 
-// pair is a lab with one guest at a time.
+// pair is a two-host lab that runs one guest at a time.
 type pair struct {
 	*lab.Lab
-	*testing.T                   // of the step
-	life         context.Context // of all steps: the recorder hears more than one
+	*testing.T                   // the current step
+	life         context.Context // spans all steps, because the recorder outlives a step
 	owner, other *lab.Host
 	vm           api.VM
 	recorder     *lab.Recorder
 	first        lab.Proof
-	cuts         int // of power, that the guest went through
+	cuts         int // power cuts that the guest has survived
 }
 
-// inside takes the steps in the emulated host, and tells the test outside of each.
+// runInside runs the steps in the emulated host, and prints each result for the outer test.
 func inside(t *testing.T) {
 	p := &pair{life: t.Context()}
 	defer func() {
@@ -112,7 +114,7 @@ func (p *pair) must(err error) {
 	must(p.T, err)
 }
 
-// tell prints what a person would look at.
+// dumpLogs prints the agents' logs, the guest's console and the recorded stints after a failure.
 func (p *pair) tell() {
 	if p.Lab == nil {
 		return
@@ -120,7 +122,7 @@ func (p *pair) tell() {
 	for _, h := range p.Hosts() {
 		fmt.Printf("--- log of %s\n", h.Name)
 		for line := range strings.Lines(lab.Tail(h.LogFile(), 400)) {
-			if !strings.Contains(line, "the lease connection is down") { // once a second after a power cut
+			if !strings.Contains(line, "the lease connection is down") { // logged every second after a power cut
 				fmt.Print(line)
 			}
 		}
@@ -152,7 +154,7 @@ func (p *pair) proof() {
 	p.owner, p.other = p.A, p.B
 	p.must(errors.Join(p.A.HugeRAM(1<<30), p.B.HugeRAM(1<<30)))
 
-	// An agent finds out by itself, however long KVM takes to answer.
+	// The agent must detect KVM by itself, however slowly KVM responds.
 	p.Lab.Accel = "auto"
 	p.must(p.A.PowerOn(p.Context()))
 	p.must(lab.Eventually(p.Context(), patience, func() error {
@@ -167,7 +169,8 @@ func (p *pair) proof() {
 	p.must(p.Form(p.Context()))
 }
 
-// create makes the guest on its owner, and waits until it could be taken over.
+// create starts a protected guest on the owner, checks that it runs under KVM, and waits until its
+// replica is in sync.
 func (p *pair) create(flags ...string) {
 	p.Helper()
 	var err error
@@ -185,7 +188,8 @@ func (p *pair) create(flags ...string) {
 	p.synced()
 }
 
-// synced waits for a checkpoint of the guest as it is, and for its standby.
+// awaitSynced waits until the peer has a checkpoint taken after this call, and returns the guest's
+// state.
 func (p *pair) synced() api.VM {
 	p.Helper()
 	v, err := p.owner.WaitState(p.Context(), patience, lab.SyncedSince(time.Now()))
@@ -201,7 +205,8 @@ func (p *pair) covered() {
 	p.must(err)
 }
 
-// resumed sees the same guest go on, on the other host, which owns it from then on.
+// expectResumed checks that the same guest resumes on the peer, from a state no older than the
+// checkpoint in saved. It then swaps owner and peer.
 func (p *pair) resumed(since time.Time, saved api.VM) {
 	p.Helper()
 	stint, err := p.recorder.WaitOn(p.Context(), p.other.Name, since, patience)
@@ -218,7 +223,8 @@ func (p *pair) resumed(since time.Time, saved api.VM) {
 	p.owner, p.other = p.other, p.owner
 }
 
-// cut ends the owner's power, and brings it back once the guest goes on.
+// failOver cuts the owner's power, and restores it once the guest has resumed on the peer. The
+// guest-resumed event must contain want.
 func (p *pair) cut(word string) {
 	p.Helper()
 	saved, since := p.synced(), time.Now()
@@ -226,7 +232,7 @@ func (p *pair) cut(word string) {
 	p.resumed(since, saved)
 	p.cuts++
 	var said string
-	p.must(lab.Eventually(p.Context(), patience, func() error { // the event is recorded after the guest continues
+	p.must(lab.Eventually(p.Context(), patience, func() error { // the event is recorded after the guest resumes
 		err := p.owner.API().Events(p.Context(), api.EventFilter{Since: since}, func(e api.Event) error {
 			if e.Kind == "guest-resumed" {
 				said = e.Message
@@ -244,7 +250,7 @@ func (p *pair) cut(word string) {
 	p.must(p.other.PowerOn(p.Context()))
 }
 
-// event is the text of the owner's last event of a kind, empty if there is none.
+// lastEventMessage returns the message of the owner's latest event of the given kind, or "".
 func (p *pair) event(kind string) (text string) {
 	p.Helper()
 	p.must(p.owner.API().Events(p.Context(), api.EventFilter{}, func(e api.Event) error {
@@ -261,7 +267,8 @@ func (p *pair) protected() {
 	p.covered()
 }
 
-// tracked has the audit check all of the guest's memory: KVM's own writes must be tracked too.
+// checkDirtyTracking verifies all guest memory against the replica: dirty page tracking must also
+// catch KVM's own writes.
 func (p *pair) tracked() {
 	v := p.afterCheckpoints(p.synced(), 3)
 	p.Logf("pause %v ms, %d bytes", v.Checkpoint.PauseMS, v.Checkpoint.Bytes)
@@ -273,8 +280,8 @@ func (p *pair) tracked() {
 
 func (p *pair) cutWithStandby() { p.cut("by its standby") }
 
-// moreCuts are the same guest's: its token and hash chain outlive all of them. Whether
-// a standby was ready in time is left open.
+// checkRepeatedFailovers fails the same guest over until -kvm.cuts is reached. The guest's token
+// and hash chain must survive every failover. A standby does not have to be ready in time.
 func (p *pair) moreCuts() {
 	for p.cuts < *wanted {
 		p.cut("resumed here")
@@ -341,7 +348,7 @@ func (p *pair) cutWithoutStandby() {
 	p.end()
 }
 
-// end removes the guest, and says what was seen of it that must not be.
+// removeGuest reports any split brain or corruption that the recorder saw, and removes the guest.
 func (p *pair) end() {
 	p.Helper()
 	for _, overlap := range p.recorder.Stop() {
@@ -400,9 +407,9 @@ func (p *pair) limits() {
 	}
 }
 
-// awaitCPUReports waits until both nodes have reported their CPU. A restarted agent on a busy host
-// may need more than a minute for that, and until then a new guest gets a baseline CPU without the
-// Hyper-V SynIC. `vm set --cpu auto` is refused in that time.
+// awaitCPUReports waits until both nodes have reported their CPU model. A restarted agent on a busy
+// host may need more than a minute, and until then a new guest gets a baseline CPU without the
+// Hyper-V SynIC. `vm set --cpu auto` is refused during that time, which serves as the probe.
 func (p *pair) awaitCPUReports() {
 	p.Helper()
 	_, err := p.owner.CLI(p.Context(), "vm", "create", "probe", "--memory", "64M", "--disk", "1M")

@@ -18,7 +18,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// counter reads a number that follows a word in one of the kernel's files.
+// readCounter returns the number that follows key in a kernel statistics file.
 func (p *pair) counter(path, word string) (n int64) {
 	p.Helper()
 	text, err := os.ReadFile(path)
@@ -29,7 +29,7 @@ func (p *pair) counter(path, word string) (n int64) {
 	return n
 }
 
-// afterCheckpoints waits for n more checkpoints, and returns the guest with the last of them.
+// afterCheckpoints waits until the guest is n checkpoints past from, and returns its state.
 func (p *pair) afterCheckpoints(from api.VM, n uint64) api.VM {
 	p.Helper()
 	v, err := p.owner.WaitState(p.Context(), patience, func(v api.VM) error {
@@ -42,7 +42,8 @@ func (p *pair) afterCheckpoints(from api.VM, n uint64) api.VM {
 	return v
 }
 
-// swapped has the kernel swap the guest's RAM out between checkpoints, dirty pages too.
+// checkSwap makes the kernel swap out the guest's RAM between checkpoints, including dirty pages,
+// and checks that dirty page tracking misses nothing.
 func (p *pair) swapped() {
 	pid := p.owner.QEMU(p.Context(), p.vm.UUID)
 	maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
@@ -73,7 +74,9 @@ func (p *pair) swapped() {
 	p.tracked()
 }
 
-// reader runs the boot sector of files/reader.S.
+// checkReadOnlyGuest runs the boot sector files/reader.S, which only reads its memory. Checkpoints
+// must not make KVM drop the mappings of that memory, and the guest's SynIC page must survive a
+// failover, a snapshot restore and a post-copy migration.
 func (p *pair) reader() {
 	const name = "reader"
 	p.awaitCPUReports()
@@ -94,7 +97,8 @@ func (p *pair) reader() {
 		}
 		return string(output)
 	}
-	// counts waits until the guest has counted on, with its SynIC page and without another boot.
+	// expectCounting waits until the guest has counted further, and checks that its SynIC page is
+	// intact and that it has not rebooted.
 	counts := func(after string) {
 		p.Helper()
 		had := len(serial(p.owner))

@@ -26,16 +26,18 @@ import (
 )
 
 const (
-	// insideHost is set in the environment of the test binary in the emulated host.
+	// insideHostEnv is the environment variable that tells the test binary that it runs in the
+	// emulated host.
 	insideHost = "VMCTL_KVM_HOST"
-	// stepEnded begins the line that says how a step went inside.
+	// stepResultPrefix starts the line with which the inner test reports the result of a step.
 	stepEnded = "@step "
 
-	buildBound = 15 * time.Minute // from packages that are fetched
-	hostBound  = 15 * time.Minute // of its own time
+	buildBound = 15 * time.Minute // includes downloading the packages
+	hostBound  = 15 * time.Minute // in the emulated host's slowed time
 )
 
-// One second in the emulated host takes so many: the slower the machine, the more it needs.
+// slowdown is the number of real seconds per second in the emulated host. A slower test machine
+// needs a higher value.
 var slow = flag.Int("kvm.slow", 3, "how many times slower time passes in the emulated host")
 
 var wanted = flag.Int("kvm.cuts", 5, "cut the power under one guest so many times")
@@ -78,15 +80,15 @@ func TestKVM(t *testing.T) {
 	}
 }
 
-// hostLife is what became of the steps in one emulated host: the last log is of the
-// step that failed, if one did.
+// hostResult is the outcome of the steps in one emulated host. If a step failed, its log is the
+// last in logs.
 type hostLife struct {
 	logs    []string
 	passed  int
 	console string
 }
 
-// runHost takes the steps in an emulated host.
+// runHost runs the steps in an emulated host, and adds the end of the host's console to the result.
 func runHost(t *testing.T, host, work string) (life hostLife, err error) {
 	console := filepath.Join(work, "console")
 	if life, err = liveOnce(t.Context(), host, work, console); err != nil {
@@ -97,7 +99,7 @@ func runHost(t *testing.T, host, work string) (life hostLife, err error) {
 	return life, err
 }
 
-// liveOnce boots a host and reads how each step went, until one fails.
+// bootAndReadSteps boots the emulated host and collects the result of each step until one fails.
 func liveOnce(ctx context.Context, host, work, console string) (life hostLife, err error) {
 	bound := hostBound * time.Duration(*slow)
 	ctx, cancel := context.WithTimeout(ctx, bound)
@@ -130,7 +132,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// buildHost makes the host's files, or finds them in the cache.
+// buildHost returns the directory with the emulated host's files, and builds them unless they are
+// cached.
 func buildHost(ctx context.Context, cache string) (dir string, err error) {
 	hash := sha256.New()
 	for _, name := range []string{"build.sh", "init", "first", "slow.c"} {
@@ -167,7 +170,8 @@ func buildHost(ctx context.Context, cache string) (dir string, err error) {
 	return dir, os.Rename(half, dir)
 }
 
-// fillDisk makes the second disk: vmctl, the test guest and this program.
+// createWorkDisk creates the emulated host's second disk, which holds vmctl, the test guests and
+// this test binary.
 func fillDisk(ctx context.Context, root, dir string) error {
 	files := filepath.Join(dir, "files")
 	if err := os.Mkdir(files, 0o755); err != nil {
@@ -181,9 +185,9 @@ func fillDisk(ctx context.Context, root, dir string) error {
 	if err != nil {
 		return err
 	}
-	// No guest may run on the host's first CPU. Whenever any emulated CPU restores its FPU state,
-	// QEMU rewrites the first one's flags without a lock (cpu_clear_ignne). That can undo the
-	// change of its global interrupt flag at a VM exit, and the host's kernel panics.
+	// No guest may run on the emulated host's CPU 0. Whenever any emulated CPU restores its FPU
+	// state, QEMU rewrites the flags of CPU 0 without a lock (cpu_clear_ignne). That can undo the
+	// change of CPU 0's global interrupt flag at a VM exit, and the host's kernel panics.
 	run := "#!/bin/bash\ncd /inner && exec taskset -c 1,2 env " + insideHost + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostBound.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.steps=%q\n", *wanted, *suite, *only)
 	if err := os.WriteFile(filepath.Join(files, "run"), []byte(run), 0o755); err != nil {
 		return err
@@ -206,10 +210,10 @@ func fillDisk(ctx context.Context, root, dir string) error {
 	return nil
 }
 
-// boot starts the host. What the program inside writes is the output; wait ends with
-// the host.
+// boot starts the emulated host. output carries what the inner test prints. wait returns once ctx
+// is done and the host has exited.
 func boot(ctx context.Context, host, work, console string) (output *bufio.Reader, wait func() error, err error) {
-	// Without the last word the kernel asks the emulated board for every time.
+	// Without tsc=reliable, the kernel reads an emulated timer device for every timestamp.
 	words := "console=ttyS0 quiet panic=-1 mitigations=off tsc=reliable"
 	disk := func(path string) string { return "if=virtio,format=raw,cache=unsafe,snapshot=on,file=" + path }
 	cmd := exec.CommandContext(ctx, filepath.Join(host, "qemu"),
@@ -224,7 +228,8 @@ func boot(ctx context.Context, host, work, console string) (output *bufio.Reader
 	if err != nil {
 		return nil, nil, err
 	}
-	// The death signal is sent when the thread that started QEMU ends.
+	// Pdeathsig fires when the thread that started QEMU exits, so that thread stays locked until
+	// QEMU is done.
 	started, ended := make(chan error), make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
@@ -240,7 +245,7 @@ func boot(ctx context.Context, host, work, console string) (output *bufio.Reader
 	if err := <-started; err != nil {
 		return nil, nil, fmt.Errorf("start the emulated host: %w", err)
 	}
-	// Who waits for a long step can follow it there.
+	// Copy the output to a file, so that a developer can follow a long step.
 	follow, err := os.Create(filepath.Join(work, "output"))
 	if err != nil {
 		return nil, nil, err
@@ -248,7 +253,7 @@ func boot(ctx context.Context, host, work, console string) (output *bufio.Reader
 	return bufio.NewReader(io.TeeReader(pipe, follow)), func() error { return <-ended }, nil
 }
 
-// readStep reads what the host writes until a step has ended, or the host.
+// readStep reads the host's output until the step reports its result or the host exits.
 func readStep(output *bufio.Reader, name string) (log string, passed bool) {
 	var text strings.Builder
 	for {
