@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// fakeAgent attaches to a guard as a process of its own, announces a pause if
-// asked to, and renews the lease until it is killed or stopped.
+// fakeAgent runs as a separate process. It attaches to a guard, optionally begins a pause, and
+// renews the lease until it is killed or stopped.
 func fakeAgent() error {
 	ctx := context.Background()
 	c, err := Attach(ctx, os.Getenv("AGENT_CONFIG"))
@@ -38,7 +38,7 @@ func fakeAgent() error {
 	}
 }
 
-// fakeStarter starts a guard that hangs on this process's lifeline.
+// fakeStarter starts a guard that depends on this process's lifeline.
 func fakeStarter() error {
 	l, err := readLaunch(os.Getenv("AGENT_CONFIG"))
 	if err != nil {
@@ -61,7 +61,7 @@ func fakeStarter() error {
 	select {}
 }
 
-// run starts this binary in a role and returns its first line of output.
+// runRole starts the test binary in a role and returns the command and its first line of output.
 func (b *bench) run(role string, env ...string) (*exec.Cmd, string) {
 	b.Helper()
 	cmd := exec.Command(b.exe)
@@ -92,7 +92,7 @@ func (b *bench) agentBoard() *board {
 	return board
 }
 
-// A dead or stopped agent is what a lease is for: the guard acts on time alone.
+// The guard freezes the guest at the deadline even if the agent is dead or stopped.
 func TestGuardFreezesWithoutAgent(t *testing.T) {
 	t.Run("killed", func(t *testing.T) {
 		t.Parallel()
@@ -120,7 +120,8 @@ func TestGuardFreezesWithoutAgent(t *testing.T) {
 	})
 }
 
-// frozenAt waits for the freeze and compares it with the last deadline granted.
+// checkFrozenAtDeadline waits for the freeze and compares it with the last deadline granted to the
+// agent.
 func (b *bench) frozenAt(seen *board) {
 	b.Helper()
 	b.untilStopped()
@@ -134,7 +135,7 @@ func (b *bench) frozenAt(seen *board) {
 		time.Duration(last-b.status().Deadline), time.Duration(b.status().FreezeNS))
 }
 
-// The tests' own safety net: no process outlives a killed test binary.
+// No guard or fake QEMU outlives a killed test binary.
 func TestNothingOutlivesAKilledTest(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)

@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// BenchmarkFreeze measures how long a busy guest (more threads than the machine
-// has cores) ticks on after its deadline. Run it with -benchtime=80x.
+// BenchmarkFreeze measures how long a busy guest (more threads than the host has cores) keeps
+// running after its deadline. Run it with -benchtime=80x.
 func BenchmarkFreeze(b *testing.B) {
 	guest := startBench(b, "FAKE_GAP_US=0")
 	guest.untilTicks()
 	var late, sent []float64
 	for b.Loop() {
-		// From Forever, so that the deadline can be set to an earlier time.
+		// A deadline can only move earlier from Forever.
 		guest.renew(Forever)
 		deadline := soon(50 * time.Millisecond)
 		guest.renew(deadline)
@@ -29,7 +29,7 @@ func BenchmarkFreeze(b *testing.B) {
 	b.ReportMetric(sent[len(sent)-1], "µs-stop-sent-max")
 }
 
-// BenchmarkRenew measures one renewal, agent to guard and back.
+// BenchmarkRenew measures the round trip of one renewal.
 func BenchmarkRenew(b *testing.B) {
 	guest := startBench(b)
 	for b.Loop() {

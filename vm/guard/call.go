@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// call sends one request and waits for its answer. The guard answers at once, so
-// a ctx that ends first means that it is stopped or the host is stuck.
+// call sends one request and returns the fields of the reply. A guard replies immediately, so if
+// ctx expires first, the guard is stopped or the host is stalled.
 func (c *Client) call(ctx context.Context, v verb, args ...uint64) ([]string, error) {
 	words, err := c.exchange(ctx, v, args)
 	if err != nil {
@@ -37,7 +37,7 @@ func (c *Client) exchange(ctx context.Context, v verb, args []uint64) ([]string,
 	}()
 	if err := c.send(ctx, appendRequest(nil, r)); err != nil {
 		if d, ok := ctx.Deadline(); ok && errors.Is(err, os.ErrDeadlineExceeded) && !time.Now().Before(d) {
-			<-ctx.Done() // its timer is a moment behind the socket's; the connection is as it was
+			<-ctx.Done() // the ctx timer lags the socket deadline; the connection is still usable
 			return nil, ctx.Err()
 		}
 		return nil, errors.Join(c.lost(), err)
@@ -67,7 +67,8 @@ func (c *Client) send(ctx context.Context, packet []byte) error {
 	return err
 }
 
-// lost says what the end of the connection means: with QEMU gone it is ErrGone.
+// disconnectError returns the error for a closed connection. The error matches ErrGone if QEMU has
+// exited.
 func (c *Client) lost() error {
 	if r, ok := c.Exit(); ok {
 		return &GoneError{Record: &r, Detail: "the guard has ended"}
@@ -85,7 +86,7 @@ func (c *Client) lost() error {
 	return ErrDetached
 }
 
-// Status asks the guard for its state.
+// Status returns the current state of the guard and its guest.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	words, err := c.call(ctx, verbStatus)
 	if err != nil {
@@ -94,25 +95,24 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return decodeStatus(words)
 }
 
-// Renew extends the lease of epoch to deadline (CLOCK_BOOTTIME ns, or Forever). The
-// deadline in force is never moved to an earlier time, unless it was Forever. A
-// frozen guest is thawed. errStaleEpoch, errUnknownEpoch, errPastDeadline, ErrGone;
-// errUnclaimed for a standby.
+// Renew extends the lease for epoch to deadline (CLOCK_BOOTTIME ns, or Forever) and thaws the guest
+// if it is frozen. The deadline never moves earlier, unless it was Forever. Renew fails with
+// errStaleEpoch, errUnknownEpoch, errPastDeadline or ErrGone, and with errUnclaimed for a standby.
 func (c *Client) Renew(ctx context.Context, epoch uint64, deadline int64) error {
 	_, err := c.call(ctx, verbRenew, epoch, uint64(max(deadline, 0)))
 	return err
 }
 
-// Claim makes a standby's QEMU (Launch.Standby) the guest of a new owner, once; the
-// epoch must not be lower than the one it was launched with. From then on it is
-// subject to this epoch and deadline. errNotStandby, and as Renew.
+// Claim promotes a standby QEMU (Launch.Standby) to the running guest under the given epoch and
+// deadline. The epoch must not be lower than the launch epoch. A standby can be claimed only once.
+// Claim fails with errNotStandby, errStaleEpoch, errPastDeadline or ErrGone.
 func (c *Client) Claim(ctx context.Context, epoch uint64, deadline int64) error {
 	_, err := c.call(ctx, verbClaim, epoch, uint64(max(deadline, 0)))
 	return err
 }
 
-// SetIsolation changes what happens at the end of the lease. A guard of an older
-// vmctl does not know it: errMalformed.
+// SetIsolation changes what happens when the lease expires. It fails with errMalformed if the guard
+// predates this request.
 func (c *Client) SetIsolation(ctx context.Context, i Isolation) error {
 	n, ok := i.number()
 	if !ok {
@@ -122,17 +122,17 @@ func (c *Client) SetIsolation(ctx context.Context, i Isolation) error {
 	return err
 }
 
-// Revoke kills QEMU because epoch is over, and waits until it is reaped: from then
-// on no write of it can land. errStaleEpoch, errUnknownEpoch: not killed.
+// Revoke kills the QEMU that runs under epoch and waits until it has been reaped, after which none
+// of its writes can reach a disk. On errStaleEpoch or errUnknownEpoch, QEMU was not killed.
 func (c *Client) Revoke(ctx context.Context, epoch uint64) error {
 	return c.finish(ctx, verbRevoke, epoch)
 }
 
-// Kill kills QEMU whatever its epoch, and waits until it is reaped.
+// Kill kills QEMU regardless of its epoch and waits until it has been reaped.
 func (c *Client) Kill(ctx context.Context) error { return c.finish(ctx, verbKill) }
 
-// Terminate asks QEMU to end (SIGTERM), kills it after bound, and waits until it is
-// reaped. A frozen QEMU is killed at once.
+// Terminate sends SIGTERM to QEMU, kills it after timeout, and waits until it has been reaped. A
+// frozen QEMU is killed immediately.
 func (c *Client) Terminate(ctx context.Context, bound time.Duration) error {
 	return c.finish(ctx, verbTerminate, uint64(max(bound, 0)))
 }
@@ -151,7 +151,8 @@ func (c *Client) finish(ctx context.Context, v verb, args ...uint64) error {
 	case <-ctx.Done():
 		return fmt.Errorf("%s guest %s: QEMU (pid %d) is not gone yet: %w", verbs[v].word, c.launch.Guest.Name, c.pid, ctx.Err())
 	}
-	// Without a guard QEMU ends too, unless it was this client that was dropped.
+	// The connection closed. If the guard exited, QEMU exits too, but the guard may only have
+	// dropped this client.
 	select {
 	case <-c.done:
 		return nil

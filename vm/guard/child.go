@@ -14,21 +14,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// child is QEMU as its parent sees it. It is reaped nowhere but in reap, so its
-// pid cannot come to name another process before that. One goroutine uses it.
+// child is the guard's handle on its QEMU process. Only reap collects the process, so the pid
+// cannot be reused before then. A child is not safe for concurrent use.
 type child struct {
 	pid   int
 	pidfd int
 	start uint64
-	tasks int        // directory /proc/PID/task, kept open
-	buf   [4096]byte // entries of it
+	tasks int        // open descriptor of /proc/PID/task
+	buf   [4096]byte // getdents buffer
 	tids  [1024]int32
-	known int // how many of tids are valid
+	known int // number of valid entries in tids
 	info  unix.Siginfo
 }
 
-// spawn starts QEMU. The caller must be locked to its thread, and that thread
-// must live as long as the process: the death signal is tied to it.
+// spawn starts QEMU. The caller must be locked to an OS thread that lives as long as QEMU, because
+// the parent-death signal fires when that thread exits.
 func spawn(l *Launch) (*child, error) {
 	program, err := exec.LookPath(l.Argv[0])
 	if err != nil {
@@ -90,13 +90,13 @@ func (c *child) signal(sig unix.Signal) error {
 	return unix.PidfdSendSignal(c.pidfd, sig, nil, 0)
 }
 
-// freeze sends the stop to the process and then to every thread of it. The first
-// alone lets other threads run on until one of them is scheduled to take it, which
-// took up to 159 ms on a loaded machine; with the second the first thread that
-// runs at all stops the whole process.
+// freeze sends SIGSTOP to the process and then to each of its threads. With the process-wide signal
+// alone, the other threads keep running until the chosen thread is scheduled, which took up to 159
+// ms on a loaded machine. With per-thread signals, the first thread that runs stops the whole
+// process.
 //
-// The threads known from before come first: a look into /proc may have to wait for
-// another process that reads the same directory.
+// Cached thread IDs are signalled first, because reading /proc can block on another process that
+// reads the same directory.
 func (c *child) freeze() { c.toAll(unix.SIGSTOP) }
 
 func (c *child) toAll(sig unix.Signal) {
@@ -110,14 +110,15 @@ func (c *child) toAll(sig unix.Signal) {
 	}
 }
 
-// touch writes to all the memory that scan may need, for a QEMU with more threads.
+// prefault writes to all buffers that scanThreads may use, so they are resident even if QEMU starts
+// more threads.
 func (c *child) touch() {
 	clear(c.buf[:])
 	clear(c.tids[:])
 }
 
-// scan notes the threads of QEMU. Where there is no room for all, the first stand
-// for the others: one thread that takes the stop is enough.
+// scanThreads refreshes the cached thread IDs. Threads that do not fit are skipped: one thread that
+// handles SIGSTOP stops them all.
 func (c *child) scan() {
 	if _, err := unix.Seek(c.tasks, 0, unix.SEEK_SET); err != nil {
 		return
@@ -146,7 +147,7 @@ func (c *child) scan() {
 	}
 }
 
-// dirNumber reads a NUL-terminated decimal name; 0 for any other name.
+// parseDirentNumber parses a NUL-terminated decimal file name. It returns 0 for any other name.
 func dirNumber(name []byte) int {
 	n := 0
 	for _, c := range name {
@@ -161,9 +162,8 @@ func dirNumber(name []byte) int {
 	return 0
 }
 
-// stopped says whether the kernel counts the whole process as stopped now. The
-// kernel tells a parent so only when the last thread has stopped; WNOWAIT leaves
-// the news in place to be asked for again.
+// isStopped reports whether all threads of QEMU are stopped. The kernel notifies the parent only
+// after the last thread has stopped, and WNOWAIT keeps the notification available for later calls.
 func (c *child) stopped() bool {
 	const cldStopped = 5
 	c.info = unix.Siginfo{}
@@ -171,7 +171,7 @@ func (c *child) stopped() bool {
 	return err == nil && c.info.Signo == int32(unix.SIGCHLD) && c.info.Code == cldStopped
 }
 
-// reap takes the exit status once all threads are gone.
+// reap collects the exit status without blocking. It returns false until all threads have exited.
 func (c *child) reap() (syscall.WaitStatus, bool) {
 	var status syscall.WaitStatus
 	for {
@@ -188,7 +188,7 @@ func (c *child) close() {
 	_ = unix.Close(c.tasks)
 }
 
-// childEnv is env, or the guard's own less what was meant for the guard alone.
+// childEnv returns env, or the guard's environment if env is nil, without systemd's variables.
 func childEnv(env []string) []string {
 	if env == nil {
 		env = os.Environ()
@@ -196,8 +196,8 @@ func childEnv(env []string) []string {
 	return withoutServiceEnv(env)
 }
 
-// withoutServiceEnv drops what a service manager tells one process: it must not
-// be passed on, else the child could speak for its parent.
+// withoutServiceEnv removes the variables that systemd sets for a service's main process. A child
+// that inherited them could impersonate its parent.
 func withoutServiceEnv(env []string) []string {
 	kept := make([]string, 0, len(env))
 	for _, e := range env {

@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	writeBound = 5 * time.Second // a guard that does not read its socket at all
-	newsBound  = 7 * time.Second // from QEMU's end to the guard's word about it
+	writeBound = 5 * time.Second // for a guard that does not read its socket
+	newsBound  = 7 * time.Second // from QEMU's exit to the guard's exit event
 )
 
-// Client is the agent's end of a guard. Its methods may be called concurrently.
-// It also holds QEMU's pidfd, so that KillNow needs no guard.
+// Client is the agent's connection to a guard. It is safe for concurrent use. Client also holds a
+// pidfd for QEMU, so KillNow works without the guard's help.
 type Client struct {
 	launch  Launch
 	conn    *net.UnixConn
@@ -28,20 +28,20 @@ type Client struct {
 	closing chan struct{}
 	once    sync.Once
 
-	write sync.Mutex // one packet at a time
+	write sync.Mutex // serializes packet writes
 
 	mu      sync.Mutex
 	seq     uint64
 	pending map[uint64]chan reply
-	broken  error // set once, when the connection is over
+	broken  error // set once, when the connection closes
 	record  *ExitRecord
 
-	hangup chan struct{} // the connection is over
-	dead   chan struct{} // QEMU is gone
-	done   chan struct{} // QEMU is gone, and the guard has said how or does not answer
+	hangup chan struct{} // closed when the connection closes
+	dead   chan struct{} // closed when QEMU has exited
+	done   chan struct{} // closed after dead, once the guard has reported the exit or timed out
 }
 
-// dial connects and makes sure that the other end is a guard of this user or root.
+// dial connects to the guard's socket. The caller verifies the other end with identify.
 func dial(ctx context.Context, l Launch) (*Client, error) {
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unixpacket", l.Socket)
@@ -56,7 +56,8 @@ func dial(ctx context.Context, l Launch) (*Client, error) {
 	return c, nil
 }
 
-// identify asks the guard who it is, and takes hold of QEMU.
+// identify verifies that the other end is this guest's guard and runs as root or the current user.
+// It then opens a pidfd for QEMU.
 func (c *Client) identify(ctx context.Context) (Status, error) {
 	s, err := c.Status(ctx)
 	if err != nil {
@@ -75,8 +76,8 @@ func (c *Client) identify(ctx context.Context) (Status, error) {
 	if c.process, err = openProcess(s.PID); err != nil {
 		return s, &GoneError{Detail: err.Error()}
 	}
-	// After the pidfd is open: if the process at this pid is the one the guard
-	// means, the pidfd is of that one.
+	// Compare start times only after opening the pidfd. A match then proves that the pidfd refers
+	// to the guard's QEMU and not to a process that reused the pid.
 	start, err := startTime(s.PID)
 	if err != nil || start != s.StartTime {
 		return s, &GoneError{Detail: fmt.Sprintf("process %d is not the QEMU of this guard (started at tick %d, not %d)", s.PID, start, s.StartTime)}
@@ -101,7 +102,7 @@ func peerCred(conn *net.UnixConn) (cred *unix.Ucred, err error) {
 	return cred, nil
 }
 
-// read hands every packet to whom it concerns, until the connection is over.
+// readLoop dispatches replies and events until the connection closes.
 func (c *Client) read() {
 	defer close(c.hangup)
 	var buf [maxMessage + 1]byte
@@ -119,14 +120,14 @@ func (c *Client) read() {
 			if record, err := decodeExit(r.words); err == nil {
 				c.ended(record)
 			}
-			continue // an event of a later version
+			continue // unknown events from newer guards are ignored
 		}
 		c.mu.Lock()
 		ch := c.pending[r.tag]
 		delete(c.pending, r.tag)
 		c.mu.Unlock()
 		if ch != nil {
-			ch <- r // has room for one
+			ch <- r // buffered; never blocks
 		}
 	}
 }
@@ -142,7 +143,7 @@ func (c *Client) fail(err error) {
 	}
 }
 
-// ended takes the guard's word, completed by what only the record file holds.
+// setExitRecord stores the exit event. It prefers the exit record file, which has more fields.
 func (c *Client) ended(r ExitRecord) {
 	if full, err := readExitRecord(c.launch.ExitPath); err == nil && full.PID == r.PID {
 		r = full
@@ -152,10 +153,10 @@ func (c *Client) ended(r ExitRecord) {
 	c.record = &r
 }
 
-// follow waits for the end of QEMU, then for the guard's word about it.
+// waitForExit waits for QEMU to exit and then for the guard's exit report.
 func (c *Client) follow() {
 	if c.process.wait() != nil {
-		return // Close
+		return // the client was closed
 	}
 	close(c.dead)
 	select {
@@ -170,15 +171,16 @@ func (c *Client) follow() {
 	close(c.done)
 }
 
-// Done is closed when QEMU is gone, every thread of it. It is never closed after
-// Close.
+// Done returns a channel that is closed once all QEMU threads have exited and the guard has
+// reported the exit or timed out. After Close the channel is never closed.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// Dead is closed as soon as QEMU is gone, every thread of it; Done waits for the
-// guard's word about it.
+// Dead returns a channel that is closed as soon as all QEMU threads have exited. Unlike Done, it
+// does not wait for the guard's exit report.
 func (c *Client) Dead() <-chan struct{} { return c.dead }
 
-// Exit returns how QEMU ended. false: it has not, or its guard was killed with it.
+// Exit returns QEMU's exit record. It returns false if QEMU is still running or the guard was
+// killed too.
 func (c *Client) Exit() (ExitRecord, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,14 +190,14 @@ func (c *Client) Exit() (ExitRecord, bool) {
 	return *c.record, true
 }
 
-// PID is that of QEMU.
+// PID returns QEMU's process ID.
 func (c *Client) PID() int { return c.pid }
 
-// Launch is what the guard was started with.
+// Launch returns the configuration that the guard was started with.
 func (c *Client) Launch() Launch { return c.launch }
 
-// KillNow sends SIGKILL to QEMU itself, without the guard, for a guard that does
-// not answer. Wait for Done: a process in an uninterruptible wait is not gone yet.
+// KillNow sends SIGKILL directly to QEMU, for use when the guard is unresponsive. The caller must
+// wait for Done, because a process in uninterruptible sleep does not exit immediately.
 func (c *Client) KillNow() error {
 	if err := c.process.kill(); err != nil {
 		return fmt.Errorf("kill QEMU (pid %d): %w", c.pid, err)
@@ -203,8 +205,8 @@ func (c *Client) KillNow() error {
 	return nil
 }
 
-// Close detaches: guard and guest run on. A pause that was begun here is ended
-// by the guard. It may be called more than once, and always returns nil.
+// Close disconnects and leaves the guard and the guest running. The guard aborts any pause that
+// this client began. Close is idempotent and always returns nil.
 func (c *Client) Close() error {
 	c.once.Do(func() {
 		close(c.closing)

@@ -9,19 +9,19 @@ import (
 // Forever is the deadline of a guest that needs no lease.
 const Forever int64 = math.MaxInt64
 
-// Now is the time leases are measured in: CLOCK_BOOTTIME in nanoseconds. It goes
-// on during suspend and is never set back. It means nothing on another host.
+// Now returns the time on the lease clock: CLOCK_BOOTTIME in nanoseconds. The clock advances during
+// suspend and never goes backwards. Its values are meaningless on another host.
 func Now() int64 {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		// The clock exists since Linux 2.6.39 and the call has no other way to
-		// fail; the end of time is the answer that lets no lease live on.
+		// The clock has existed since Linux 2.6.39, so the call cannot fail in practice. If it
+		// does, return a time at which every lease has expired.
 		return math.MaxInt64 - 1
 	}
 	return ts.Nano()
 }
 
-// alarm is a timerfd on CLOCK_BOOTTIME for absolute times.
+// timerFD is a CLOCK_BOOTTIME timerfd that takes absolute times.
 type alarm struct{ fd int }
 
 func newAlarm() (alarm, error) {
@@ -29,8 +29,8 @@ func newAlarm() (alarm, error) {
 	return alarm{fd}, err
 }
 
-// set arms the alarm for the absolute time at and every interval ns after it.
-// Forever disarms it.
+// set arms the timer to fire at the absolute time at and then every interval ns. Forever disarms
+// the timer.
 func (a alarm) set(at, interval int64) error {
 	var spec unix.ItimerSpec
 	if at != Forever {
@@ -40,8 +40,8 @@ func (a alarm) set(at, interval int64) error {
 	return unix.TimerfdSettime(a.fd, unix.TFD_TIMER_ABSTIME, &spec, nil)
 }
 
-// clear takes the expiry so that the alarm is not reported again for it.
+// clear consumes the expiration so that epoll stops reporting it.
 func (a alarm) clear() {
 	var count [8]byte
-	_, _ = unix.Read(a.fd, count[:]) // EAGAIN: re-armed meanwhile
+	_, _ = unix.Read(a.fd, count[:]) // EAGAIN if the timer was re-armed
 }

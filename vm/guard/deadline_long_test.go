@@ -22,15 +22,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The claim of `make bench-guard`, with -deadline.n=120 or so; a plain `go test`
-// goes through the same situations a few times and claims no times.
+// `make bench-guard` sets these flags to check the freeze latency over about 120 deadlines. By
+// default the test runs each scenario a few times and does not check latency.
 var (
 	deadlineTrials = flag.Int("deadline.n", 2, "how many deadlines to pass in each situation")
 	deadlineClaim  = flag.Duration("deadline.claim", 0, "fail if a guest ticks longer than this after its deadline; 0: no claim")
 )
 
-// situations are what may have become of the agent when a lease ends. A guest
-// whose isolation is Stop is killed, so each of its deadlines is another guest's.
+// agentFailures lists the ways the agent can fail before the lease expires. The Stop policy kills
+// the guest, so that scenario needs a new guest for each deadline.
 var situations = []struct {
 	name      string
 	isolation Isolation
@@ -42,8 +42,8 @@ var situations = []struct {
 	{"killed (SIGKILL)", Stop, func(_ *bench, agent int) error { return syscall.Kill(agent, syscall.SIGKILL) }},
 }
 
-// TestLastTick shows when a busy guest has its last tick, while twice as many
-// busy loops as there are processors run beside it.
+// TestLastTick measures how long a busy guest runs past its deadline while two busy loops per CPU
+// compete with it.
 func TestLastTick(t *testing.T) {
 	lines := []string{fmt.Sprintf("%-18s %-9s %4s %8s %8s %8s %8s", "the agent was", "isolation", "n", "min", "median", "p99", "max")}
 	defer func() {
@@ -69,7 +69,8 @@ func TestLastTick(t *testing.T) {
 	}
 }
 
-// apart is a guest whose guard and agents have program files of their own.
+// startWithOwnBinaries starts a guest whose guard and agents each run from their own copy of the
+// test binary.
 func apart(t *testing.T, i Isolation) *bench {
 	t.Helper()
 	b := newBench(t, "FAKE_GAP_US=0")
@@ -82,8 +83,8 @@ func apart(t *testing.T, i Isolation) *bench {
 
 func ms(ns int64) string { return strconv.FormatFloat(float64(ns)/1e6, 'f', 3, 64) }
 
-// outlive has an agent renew, lets something befall it, and returns the deadline
-// that the guest was stopped at.
+// expireAfterFailure lets an agent renew the lease, injects a failure into the agent, and returns
+// the deadline at which the guest was stopped.
 func (b *bench) outlive(befalls func(*bench, int) error) int64 {
 	b.Helper()
 	seen := b.agentBoard()
@@ -110,8 +111,8 @@ func (b *bench) outlive(befalls func(*bench, int) error) int64 {
 	return s.Deadline
 }
 
-// pageOut takes the memory of an agent away, which must not come back for it
-// before the deadline, and tries the same with the guard.
+// pageOut stops the agent, so that its pages stay evicted until the deadline, and pages it out. It
+// also checks that the guard cannot be paged out.
 func (b *bench) pageOut(agent int) error {
 	if err := syscall.Kill(agent, stopSignal); err != nil {
 		return err
@@ -132,8 +133,8 @@ func (b *bench) pageOut(agent int) error {
 	return nil
 }
 
-// ownProgram is a copy of this program: the kernel pages out no page of a file
-// that another process maps too.
+// copyTestBinary returns the path of a copy of the test binary. The kernel does not page out file
+// pages that another process also maps.
 func ownProgram(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "program")
@@ -144,7 +145,7 @@ func ownProgram(t *testing.T) string {
 	if err == nil {
 		var file *os.File
 		if file, err = os.Open(path); err == nil {
-			err = errors.Join(file.Sync(), file.Close()) // no page of it is dirty
+			err = errors.Join(file.Sync(), file.Close()) // leave no dirty pages
 		}
 	}
 	if err != nil {
@@ -153,8 +154,8 @@ func ownProgram(t *testing.T) string {
 	return path
 }
 
-// pageOut has the kernel take a process's memory away, as if the host had none:
-// every page of a file, and where there is swap every other.
+// pageOut evicts a process's memory with MADV_PAGEOUT: all file pages, and anonymous pages if the
+// host has swap.
 func pageOut(pid int) error {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
@@ -172,13 +173,13 @@ func pageOut(pid int) error {
 			continue
 		}
 		iov := [2]uintptr{from, to - from}
-		// Locked memory is refused, which is what a guard wants.
+		// The call fails for locked memory, which is expected for the guard.
 		_, _, _ = syscall.Syscall6(unix.SYS_PROCESS_MADVISE, uintptr(fd), uintptr(unsafe.Pointer(&iov)), 1, unix.MADV_PAGEOUT, 0, 0)
 	}
 	return nil
 }
 
-// busy keeps every processor busy twice until the test ends.
+// startCPULoad runs two busy loops per CPU until the test ends.
 func busy(t *testing.T) {
 	t.Helper()
 	for range 2 * runtime.NumCPU() {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// resident is a field of a process's memory in kB.
+// memoryKB returns a memory field of /proc/PID/status in kB.
 func resident(t testing.TB, pid int, field string) (kB int) {
 	t.Helper()
 	text := procStatus(t, "/proc/"+strconv.Itoa(pid)+"/status", field)[field]

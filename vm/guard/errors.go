@@ -5,42 +5,41 @@ import (
 	"fmt"
 )
 
-// Answers of a guard. They come wrapped: test with errors.Is.
+// Errors returned by a guard or its client. They are wrapped, so test them with errors.Is.
 var (
-	// errStaleEpoch: the guard's guest has a later epoch than the one given.
+	// errStaleEpoch means that the request's epoch is lower than the guest's.
 	errStaleEpoch = errors.New("stale epoch")
-	// errUnknownEpoch: the epoch given is higher than the one the guest runs under.
+	// errUnknownEpoch means that the request's epoch is higher than the guest's.
 	errUnknownEpoch = errors.New("unknown epoch")
-	// errPastDeadline: the deadline given has already passed.
+	// errPastDeadline means that the requested deadline has already passed.
 	errPastDeadline = errors.New("deadline has passed")
-	// ErrGone: the guard or its QEMU has ended, or is being ended.
+	// ErrGone means that the guard or its QEMU has exited or is being terminated.
 	ErrGone = errors.New("guest process is gone")
-	// errPauseBusy: a pause is open, or the guard is still ending one.
+	// errPauseBusy means that a pause is open or the guard is still resuming the guest from one.
 	errPauseBusy = errors.New("a pause is still under way")
-	// errPauseUsed: this pause id has been used before.
+	// errPauseUsed means that the pause ID is not higher than all earlier IDs.
 	errPauseUsed = errors.New("pause id was used before")
-	// errPauseUnknown: no such pause was begun, or it was ended long ago.
+	// errPauseUnknown means that the pause is neither open nor among the recently aborted pauses.
 	errPauseUnknown = errors.New("unknown pause")
-	// errNotStandby: a claim for a guest that is not a standby (any more).
+	// errNotStandby rejects a claim for a guest that is not, or no longer, a standby.
 	errNotStandby = errors.New("not a standby")
-	// errUnclaimed: a renewal or a pause for a standby that nobody has claimed.
+	// errUnclaimed rejects a renewal or pause for a standby that has not been claimed.
 	errUnclaimed = errors.New("a standby that is not claimed")
-	// errNoUserfault: the injection has failed, or was never requested.
+	// errNoUserfault means that userfaultfd injection failed or was never requested.
 	errNoUserfault = errors.New("the guard could not create a userfaultfd in QEMU")
-	// errMalformed: a message that the guard or the client could not read.
+	// errMalformed means that the guard or the client could not parse a message.
 	errMalformed = errors.New("malformed guard message")
-	// errVersion: the two sides speak different versions of the protocol.
+	// errVersion means that the guard and the client use different protocol versions.
 	errVersion = errors.New("guard speaks another protocol version")
-	// ErrRunning: a guard already runs for this guest on this host.
+	// ErrRunning means that a guard is already running for this guest on this host.
 	ErrRunning = errors.New("a guard already runs for this guest")
-	// ErrNoGuard: there is no configuration of a guard to attach to.
+	// ErrNoGuard means that there is no guard configuration file to attach to.
 	ErrNoGuard = errors.New("no guard was started for this guest")
-	// ErrDetached: the connection was closed here, or the guard dropped it; the
-	// guest may well run on.
+	// ErrDetached means that either side closed the connection. The guest may still be running.
 	ErrDetached = errors.New("not connected to the guard")
 )
 
-// codes are the error words on the wire.
+// errorCodes maps errors to their codes on the wire.
 var codes = []struct {
 	word string
 	err  error
@@ -77,11 +76,11 @@ func errorOf(code string) error {
 	return fmt.Errorf("guard answered with error %q, unknown to this version", code)
 }
 
-// GoneError is an ErrGone that may know how the guest ended.
+// GoneError is an ErrGone that carries QEMU's exit record, if there is one.
 type GoneError struct {
-	// Record is nil if no exit record was found: the guard itself was killed.
+	// Record is nil if no exit record was found, which means that the guard itself was killed.
 	Record *ExitRecord
-	// Detail says how it was noticed.
+	// Detail describes how the exit was detected.
 	Detail string
 }
 
@@ -92,5 +91,5 @@ func (e *GoneError) Error() string {
 	return fmt.Sprintf("%v: %s; %s", ErrGone, e.Detail, e.Record)
 }
 
-// Is makes errors.Is(err, ErrGone) true.
+// Is reports whether target is ErrGone.
 func (e *GoneError) Is(target error) bool { return target == ErrGone }

@@ -19,13 +19,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// board is a page shared with another process of the test: it shows what that
-// process did up to the last moment, also when it was stopped or killed.
+// sharedState is a page shared with a helper process. It shows what the helper did up to the moment
+// it was stopped or killed.
 type board struct {
 	Paused, Hang, Conts, Stops atomic.Int64
-	LateStop                   atomic.Int64 // a `stop` is carried out right after the next `cont`
+	LateStop                   atomic.Int64 // makes a `stop` take effect right after the next `cont`
 	Status                     atomic.Int64 // index into runStates
-	Deadline                   atomic.Int64 // of an agent: last one that was granted
+	Deadline                   atomic.Int64 // last deadline granted to the fake agent
 	Last, Count                [8]atomic.Int64
 }
 
@@ -61,7 +61,7 @@ func (b *board) ticks() (sum int64) {
 	return sum
 }
 
-// fakeQEMU ticks on several threads and answers a little QMP.
+// fakeQEMU increments counters on several threads and serves a subset of QMP.
 func fakeQEMU() error {
 	b, err := openBoard(os.Getenv("FAKE_BOARD"))
 	if err != nil {
@@ -146,7 +146,7 @@ func stopGuest(t testing.TB, socket string) {
 	t.Helper()
 	m, err := dialMonitor(t.Context(), socket)
 	for end := time.Now().Add(5 * time.Second); errors.Is(err, syscall.ECONNREFUSED) && time.Now().Before(end); {
-		time.Sleep(time.Millisecond) // bound, but not listening yet
+		time.Sleep(time.Millisecond) // the socket is bound but not listening yet
 		m, err = dialMonitor(t.Context(), socket)
 	}
 	if err == nil {

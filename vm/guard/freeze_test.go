@@ -11,7 +11,7 @@ import (
 
 func TestFreezeAtDeadlineAndThaw(t *testing.T) {
 	t.Parallel()
-	b := startBench(t, "FAKE_GAP_US=0") // eight busy threads: a loaded machine
+	b := startBench(t, "FAKE_GAP_US=0") // eight busy threads simulate a loaded host
 	b.untilTicks()
 	deadline := b.lapse(150 * time.Millisecond)
 	b.untilStopped()
@@ -75,7 +75,7 @@ func TestRenewRefusals(t *testing.T) {
 	if err := b.client.Claim(ctx, 8, Forever); !errors.Is(err, errNotStandby) {
 		t.Errorf("claim of a guest that is no standby: %v", err)
 	}
-	// A frozen guest is not thawed by any of these.
+	// Rejected renewals must not thaw a frozen guest.
 	b.lapse(200 * time.Millisecond)
 	b.untilStopped()
 	for epoch := range uint64(10) {
@@ -155,7 +155,7 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 	}
 }
 
-// A frozen guest that is ended executes nothing more, whoever ends it.
+// A frozen guest executes nothing more, no matter how it is killed.
 func TestEndedWhereItStood(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(b *bench) error{
@@ -200,7 +200,7 @@ func TestGuardKilledTakesQEMUAlong(t *testing.T) {
 	}
 }
 
-// KillNow is for a guard that cannot act.
+// KillNow works while the guard is stopped.
 func TestKillWithoutGuard(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)

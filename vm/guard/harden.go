@@ -13,29 +13,29 @@ import (
 )
 
 const (
-	mclOnFault      = 4  // MCL_ONFAULT: lock pages when they are touched, not the whole binary
-	guardPriority   = 40 // below the kernel's own interrupt threads (50)
+	mclOnFault      = 4  // MCL_ONFAULT: lock pages on first access, not the whole binary
+	guardPriority   = 40 // below the kernel's interrupt threads (50)
 	guardOOMScore   = -999
 	heapLimit       = 48 << 20
 	guardProcessors = 4
 )
 
-// calm readies the Go runtime: nothing may stop the loop's thread in mid-work.
-// The loop allocates nothing in the steady state, so the collector has no work;
-// the limit is a backstop. The loop's thread must always find a free processor
-// when it wakes, also while another goroutine runs on a host with one core.
+// tuneRuntime keeps the Go runtime from interrupting the event loop. The loop does not allocate in
+// the steady state, so garbage collection is turned off, with a memory limit as a backstop.
+// GOMAXPROCS is fixed so that the loop always finds a free P when it wakes, even if another
+// goroutine is running on a single-core host.
 func calm() {
 	debug.SetGCPercent(-1)
 	debug.SetMemoryLimit(heapLimit)
 	runtime.GOMAXPROCS(guardProcessors)
 }
 
-// hardened is what the host granted.
+// hardening records which protections the host granted.
 type hardened struct{ locked, realTime bool }
 
-// harden protects the guard against swap, load and the OOM killer. It is called
-// after the spawn (QEMU must inherit none of it) on the thread of the loop. What
-// is refused is reported, not fatal: an unprivileged test host is still useful.
+// harden protects the guard against swapping, CPU load and the OOM killer. It must run on the
+// loop's thread and after spawn, so that QEMU inherits none of the settings. Failures are reported
+// but not fatal, so guards also work on unprivileged test hosts.
 func harden() (hardened, error) {
 	var h hardened
 	var errs []error
@@ -52,33 +52,32 @@ func harden() (hardened, error) {
 	} else {
 		h.realTime = true
 	}
-	// Containers refuse it. A guard takes so little memory that it is an unlikely
-	// choice of the OOM killer in any case.
+	// Containers deny this write. The guard is small enough to be an unlikely OOM victim anyway.
 	_ = writeProc("self", "oom_score_adj", guardOOMScore)
 	return h, errors.Join(errs...)
 }
 
-// Harden protects the present process as a guard protects itself, for one that
-// stands beside the guards. What is refused is in the error; the rest is in force.
+// Harden locks the current process in memory, gives it real-time priority and shields it from the
+// OOM killer, as a guard does for itself. The error lists the protections that failed; the others
+// remain in effect.
 func Harden() error {
 	_, err := harden()
 	return err
 }
 
-// realTime puts every thread of the guard under SCHED_FIFO, all with one priority.
+// setRealTimePriority puts all threads of the guard under SCHED_FIFO with the same priority.
 //
-// The thread of the loop alone would not do. When it returns from a system call
-// while the runtime's monitor thread is busy with it, it waits by sched_yield, which
-// never lets a thread of the normal class on the same processor go on: both would
-// stand until the kernel throttles real-time threads. With equal priorities the
-// yield does what the runtime expects. Threads started later inherit the priority;
-// the guard starts no process any more.
+// Raising only the loop's thread would livelock. If that thread returns from a system call while
+// the runtime's sysmon thread is working on it, it spins on sched_yield, which never yields to a
+// normal-class thread on the same CPU. Both would stall until the kernel throttles real-time
+// threads. With equal priorities sched_yield works as the runtime expects. New threads inherit the
+// priority, and the guard starts no more processes.
 func realTime() error {
 	attr := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_FIFO, Priority: guardPriority}
 	return schedule(&attr)
 }
 
-// ordinary takes it back.
+// setNormalPriority returns all threads to SCHED_NORMAL.
 func ordinary() {
 	_ = schedule(&unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_NORMAL})
 }
@@ -102,15 +101,15 @@ func schedule(attr *unix.SchedAttr) error {
 			done[tid] = true
 		}
 		if len(done) == before {
-			return nil // whatever thread comes now was started by one of these
+			return nil // any newer thread inherits the attributes
 		}
 	}
 }
 
-// limit applies l to QEMU right after its start, before it has other threads.
+// applyLimits applies l to QEMU. It must run right after spawn, before QEMU creates more threads.
 func (c *child) limit(l Limits) error {
 	var errs []error
-	if l.OOMScoreAdj != nil { // containers refuse it, as for the guard itself
+	if l.OOMScoreAdj != nil { // containers deny this, so permission errors are ignored
 		if err := writeProc(strconv.Itoa(c.pid), "oom_score_adj", *l.OOMScoreAdj); !errors.Is(err, fs.ErrPermission) {
 			errs = append(errs, err)
 		}

@@ -15,9 +15,8 @@ import (
 	"time"
 )
 
-// TestMain lets the test binary play the other processes. Every one of them hangs
-// on a lifeline, a FIFO this process holds open: should the tests be killed, the
-// guards end by themselves, and their QEMUs with them.
+// TestMain lets the test binary act as the helper processes. Helpers watch a lifeline, a FIFO that
+// this process holds open. If the tests are killed, the guards exit and take their QEMUs with them.
 func TestMain(m *testing.M) {
 	var err error
 	switch role := os.Getenv("GUARD_TEST_ROLE"); {
@@ -31,7 +30,7 @@ func TestMain(m *testing.M) {
 		err = fakeAgent()
 	case role == "busy":
 		holdOn()
-		for spins := uint64(0); ; spins++ { // it is to take a whole processor
+		for spins := uint64(0); ; spins++ { // consume a whole CPU
 		}
 	case role == "starter":
 		err = fakeStarter()
@@ -55,7 +54,7 @@ func runTests(m *testing.M) int {
 		panic(err)
 	}
 	defer hold.Close()
-	// The race detector delays the end of every process by a second otherwise.
+	// Otherwise the race detector delays every process exit by a second.
 	if err := os.Setenv("GORACE", "atexit_sleep_ms=0 "+os.Getenv("GORACE")); err != nil {
 		panic(err)
 	}
@@ -83,10 +82,10 @@ func holdOn() {
 	}()
 }
 
-// bench is one guest with its guard.
+// fixture is one guest with its guard.
 type bench struct {
 	testing.TB
-	exe      string // of guard and agent
+	exe      string // binary for the guard and the agent
 	launch   Launch
 	board    *board
 	client   *Client
@@ -96,7 +95,7 @@ type bench struct {
 
 func newBench(t testing.TB, env ...string) *bench {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "g") // short: socket paths are limited
+	dir, err := os.MkdirTemp("", "g") // short, because socket paths are limited in length
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -176,7 +175,7 @@ func (b *bench) renew(deadline int64) {
 	}
 }
 
-// until waits for a state of another process, which cannot tell by itself.
+// waitUntil polls ok until it returns true, and fails the test after a timeout.
 func (b *bench) until(what string, ok func() bool) {
 	b.Helper()
 	for end := time.Now().Add(15 * time.Second); !ok(); time.Sleep(time.Millisecond) {
@@ -186,8 +185,8 @@ func (b *bench) until(what string, ok func() bool) {
 	}
 }
 
-// lapse gives the guest a lease that ends soon, and returns when. This process may
-// stand still until it is too late to ask for that; then it asks anew.
+// expireIn sets a lease that expires after d and returns its deadline. It retries if the test
+// process was delayed until after that deadline.
 func (b *bench) lapse(within time.Duration) (deadline int64) {
 	b.Helper()
 	for {
@@ -227,14 +226,14 @@ func (b *bench) untilDone() ExitRecord {
 	return r
 }
 
-// mustBeStill fails if the guest ticks, or any thread of it is not stopped.
+// assertFrozen fails if the guest makes progress or any of its threads is not stopped.
 func (b *bench) mustBeStill() {
 	b.Helper()
 	before := b.board.ticks()
 	if running := runningThreads(b.TB, b.client.PID()); len(running) > 0 {
 		b.Errorf("threads of a frozen QEMU are not stopped: %v", running)
 	}
-	time.Sleep(50 * time.Millisecond) // not to synchronise: to give a leak the time to show
+	time.Sleep(50 * time.Millisecond) // give a running thread time to show progress
 	if after := b.board.ticks(); after != before {
 		b.Errorf("a frozen guest ticked %d times", after-before)
 	}

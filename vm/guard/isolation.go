@@ -1,16 +1,16 @@
 package guard
 
-// Isolation is the answer to the end of a lease. Either way the guest does not
-// run on.
+// Isolation is the policy for a guest whose lease expires. Under either policy the guest stops
+// executing.
 type Isolation string
 
 // Values of Isolation.
 const (
-	Freeze Isolation = "freeze" // a later renewal lets it go on where it was
-	Stop   Isolation = "stop"   // QEMU is killed; ReasonIsolated
+	Freeze Isolation = "freeze" // a later renewal thaws the guest
+	Stop   Isolation = "stop"   // QEMU is killed with ReasonIsolated
 )
 
-// isolations are the numbers on the wire.
+// isolations lists the policies, indexed by their number on the wire.
 var isolations = [...]Isolation{Freeze, Stop}
 
 func (i Isolation) number() (uint64, bool) {

@@ -12,7 +12,7 @@ func TestIsolation(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		launch  Isolation
-		set     Isolation // while it runs; empty: left alone
+		set     Isolation // set at run time, unless empty
 		stopped bool
 	}{
 		{"default", "", "", false},

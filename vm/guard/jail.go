@@ -14,24 +14,25 @@ import (
 	"vmctl/vm/disk"
 )
 
-// ErrImpossible says that this host cannot confine the program.
+// ErrJailUnsupported means that the host or a file system lacks what a jail needs.
 var ErrImpossible = errors.New("it cannot be confined")
 
-// Jail is what a program may reach.
+// Jail describes the sandbox of a process: its user, and the files, devices and privileges it gets.
 type Jail struct {
-	User    int      `json:"user"`    // and group
-	Own     []string `json:"own"`     // files and flat directories that become the user's
-	Lent    []string `json:"lent"`    // files that it may write, and that keep their owner
-	Shown   []string `json:"shown"`   // paths that it sees, with the rights that anybody has
-	Sockets string   `json:"sockets"` // a directory that it shares with root
+	User    int      `json:"user"`    // UID and GID
+	Own     []string `json:"own"`     // files and directories (one level) that are chowned to User
+	Lent    []string `json:"lent"`    // files made writable by ACL; their owner is unchanged
+	Shown   []string `json:"shown"`   // paths that are mounted without granting extra permissions
+	Sockets string   `json:"sockets"` // socket directory, shared with root
 	Devices []string `json:"devices"`
 
-	Network  bool `json:"network"`   // it may use IP
-	LowPorts bool `json:"low_ports"` // and listen below 1024
-	Faults   bool `json:"faults"`    // it may handle the kernel's page faults, for memory that follows a guest
+	Network  bool `json:"network"`   // allows sockets other than AF_UNIX
+	LowPorts bool `json:"low_ports"` // allows listening on ports below 1024
+	Faults   bool `json:"faults"`    // allows userfaultfd for kernel-mode faults, for post-copy
 }
 
-// Lend adds a disk of somebody else's, and the files that it needs.
+// AddExternalDisk gives the jail access to a user-supplied disk image and to its data and backing
+// files, without changing their owner.
 func (j *Jail) Lend(path string, needs disk.Needs) {
 	j.Lent = append(append(j.Lent, path), needs.Data...)
 	for _, base := range needs.Bases {
@@ -41,26 +42,28 @@ func (j *Jail) Lend(path string, needs disk.Needs) {
 	}
 }
 
-// reachable says whether a file is still there while a jail is built.
+// isMountable reports whether path exists outside /proc and /sys, and so stays accessible while the
+// jail is built.
 func reachable(path string) bool {
 	resolved, err := filepath.EvalSymlinks(path)
 	return err == nil && !strings.HasPrefix(resolved, "/proc/") && !strings.HasPrefix(resolved, "/sys/")
 }
 
-// Users lie above those of containers, and below what systemd keeps for itself.
+// Jail UIDs lie above the range used by containers and below the range reserved by systemd.
 const (
 	firstUser = 0x70000000
 	users     = 0x0ffe0000
 )
 
-// User is that of a guest, on every host.
+// JailUID returns the UID of the jail for the guest with this UUID. The UID is the same on every
+// host.
 func User(uuid string) int {
 	hash := fnv.New64a()
 	hash.Write([]byte(uuid))
 	return firstUser + int(hash.Sum64()%users)
 }
 
-// Of is the user of a process in a jail; 0: it is in none.
+// JailUIDOfProcess returns the UID of a jailed process, or 0 if the process is not jailed.
 func Of(pid int) int {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	_, rest, _ := strings.Cut(string(status), "\nUid:")
@@ -71,8 +74,9 @@ func Of(pid int) int {
 	return user
 }
 
-// Run calls start, which makes the process with these attributes. The caller is locked to its
-// thread for good: that keeps the filter of system calls. After an ErrImpossible start was not called.
+// Run builds the jail, adds its credentials and capabilities to attr, and calls start, which must
+// spawn the process with attr. The caller must stay locked to its OS thread permanently, because
+// the thread keeps the seccomp filter. If Run fails with ErrJailUnsupported, start was not called.
 func (j *Jail) Run(attr *syscall.SysProcAttr, start func() error) (err error) {
 	if err := j.give(); err != nil {
 		return impossible(err)
@@ -95,7 +99,7 @@ func (j *Jail) Run(attr *syscall.SysProcAttr, start func() error) (err error) {
 	if j.LowPorts {
 		attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_NET_BIND_SERVICE)
 	}
-	if j.Faults { // without /proc and the calls that trace, nothing else comes of it
+	if j.Faults { // without /proc and the tracing syscalls, the capability allows nothing else
 		attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_SYS_PTRACE)
 	}
 	return start()
@@ -110,7 +114,7 @@ func impossible(err error) error {
 	return fmt.Errorf("confine it: %w", err)
 }
 
-// give lets the user have the files and the sockets.
+// grantAccess gives the jail's user access to its files and to the socket directory.
 func (j *Jail) give() error {
 	return errors.Join(j.giveFiles(), os.Chown(j.Sockets, 0, j.User), os.Chmod(j.Sockets, os.ModeSticky|0o770))
 }
@@ -120,7 +124,7 @@ func (j *Jail) giveFiles() (err error) {
 		err = errors.Join(err, own(path, j.User))
 		inside, _ := os.ReadDir(path)
 		for _, entry := range inside {
-			_ = os.Lchown(filepath.Join(path, entry.Name()), j.User, j.User) // who needs it says so
+			_ = os.Lchown(filepath.Join(path, entry.Name()), j.User, j.User) // a failure surfaces when the file is opened
 		}
 	}
 	for _, path := range j.Lent {

@@ -8,16 +8,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// refused are the system calls that no prisoner makes. QEMU has a filter of its own, which ends it
-// for others.
+// deniedSyscalls fail with ENOSYS in a jail. QEMU's own seccomp filter covers further calls and
+// kills QEMU if it makes one.
 var refused = []uint32{
 	unix.SYS_SYMLINKAT, unix.SYS_LINKAT, unix.SYS_MKNODAT, unix.SYS_UNSHARE, unix.SYS_MOUNT, unix.SYS_BPF, unix.SYS_PERF_EVENT_OPEN,
 	unix.SYS_PTRACE, unix.SYS_PROCESS_VM_READV, unix.SYS_PROCESS_VM_WRITEV, unix.SYS_PIDFD_GETFD, unix.SYS_KCMP, unix.SYS_GET_ROBUST_LIST,
 	unix.SYS_MOVE_PAGES, unix.SYS_MIGRATE_PAGES, unix.SYS_KEYCTL, unix.SYS_ADD_KEY, unix.SYS_REQUEST_KEY,
-	unix.SYS_IO_URING_SETUP, unix.SYS_CLONE3, // no filter sees what these do; their users have another way
+	unix.SYS_IO_URING_SETUP, unix.SYS_CLONE3, // seccomp cannot inspect these two; callers have fallbacks
 }
 
-// restrict filters the system calls of this thread, and of what it starts.
+// installSeccompFilter installs the jail's filter on the current thread. Child processes inherit
+// the filter.
 func restrict(network bool) error {
 	const number, kind, argument, x32 = 0, 4, 16, 0x40000000
 	load := func(at uint32) unix.SockFilter {

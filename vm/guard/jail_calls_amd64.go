@@ -4,5 +4,5 @@ import "golang.org/x/sys/unix"
 
 const architecture = unix.AUDIT_ARCH_X86_64
 
-// older are second names of calls that are refused.
+// deniedLegacySyscalls are the pre-*at variants of calls in deniedSyscalls.
 var older = []uint32{unix.SYS_SYMLINK, unix.SYS_LINK, unix.SYS_MKNOD}

@@ -17,21 +17,24 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Executor is a QEMU's monitor.
+// Executor runs QMP commands.
 type Executor interface {
 	Execute(ctx context.Context, command string, args, reply any) error
 }
 
-// Door lets files in and out of the jail of a QEMU that runs, as commands name them.
+// JailMounter mounts files into the jail of a running QEMU when a QMP command opens them, and
+// unmounts them after QEMU has closed them.
 type Door struct {
 	PID int
-	// Lent says whether a file is a disk that keeps its owner, and what that needs.
+	// Lent reports whether path is a user-supplied disk that must keep its owner, and returns the
+	// disk's data and backing files.
 	Lent func(path string) (needs disk.Needs, lent bool, err error)
 
-	mu sync.Mutex // a file that has come in is opened before anybody tidies
+	mu sync.Mutex // keeps unmountClosed from removing a file before QEMU opens it
 }
 
-// Execute gives the command to QEMU, which may be in no jail.
+// Execute runs a QMP command and mounts or unmounts files as the command requires. For a QEMU
+// without a jail it only runs the command.
 func (d *Door) Execute(ctx context.Context, qemu Executor, command string, args, reply any) error {
 	user := 0
 	if slices.Contains([]string{"blockdev-add", "blockdev-change-medium", "blockdev-del", "eject"}, command) {
@@ -84,14 +87,15 @@ func (d *Door) show(path string) error {
 	}
 	defer unix.Close(file)
 	return d.inside(func() error {
-		_ = unix.Unmount(path, unix.MNT_DETACH) // an earlier file of that name
+		_ = unix.Unmount(path, unix.MNT_DETACH) // remove any earlier mount at this path
 		return cmp.Or(place(path, false), unix.MoveMount(file, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH))
 	})
 }
 
 var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 
-// tidy takes files out that QEMU has closed: their space would stay taken when they are deleted.
+// unmountClosed unmounts the files that QEMU no longer has open. Otherwise deleting them would not
+// free their space.
 func (d *Door) tidy() {
 	var open []os.FileInfo
 	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", d.PID))
@@ -101,7 +105,7 @@ func (d *Door) tidy() {
 		}
 	}
 	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", d.PID))
-	_ = d.inside(func() error { // the end of QEMU does the rest
+	_ = d.inside(func() error { // leftover mounts disappear when QEMU exits
 		for line := range strings.Lines(string(mounts)) {
 			path := unescape.Replace(strings.Split(line, " ")[4])
 			info, err := os.Stat(path)
@@ -116,7 +120,7 @@ func (d *Door) tidy() {
 	})
 }
 
-// inside runs f in the jail.
+// runInJail runs f in the jail's mount namespace and root directory.
 func (d *Door) inside(f func() error) error {
 	mounts, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", d.PID))
 	if err != nil {
@@ -139,8 +143,8 @@ func (d *Door) inside(f func() error) error {
 	return <-done
 }
 
-// jailer has the one thread that goes into jails. It never ends: processes that it may have started
-// earlier would be killed with it.
+// jailWorker returns the queue of the only thread that enters jails. That thread must never exit,
+// because the parent-death signal would kill any process it spawned earlier.
 var jailer = sync.OnceValue(func() chan<- func() {
 	work := make(chan func())
 	go serve(work)
@@ -154,7 +158,8 @@ func serve(work <-chan func()) {
 			do()
 		}
 	}
-	// /proc/self has the mounts of the first thread: it is held until another one serves.
+	// This is the main thread, whose mount namespace /proc/self shows, so it must not enter jails.
+	// Keep it locked until the worker has locked another thread.
 	defer runtime.UnlockOSThread()
 	other := make(chan struct{})
 	go func() { runtime.LockOSThread(); close(other); serve(work) }()
@@ -174,7 +179,8 @@ func visit(mounts, root *os.File, f func() error) (err error) {
 	return f()
 }
 
-// Pass gives a name without blanks by which a process can read a small file, while that is open.
+// ExposeFile returns a path without spaces from which process pid can read a small file. The path
+// is valid while file stays open. A jailed process gets a copy of content instead.
 func Pass(pid int, file *os.File, content []byte) (name string, err error) {
 	if Of(pid) == 0 {
 		return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), file.Fd()), nil

@@ -27,7 +27,7 @@ func own(path string, user int) error {
 	return nil
 }
 
-// entry is one of a file's access control list, which is sorted by tag and ID.
+// aclEntry is an entry of a POSIX access ACL. The kernel requires entries sorted by tag and ID.
 type entry struct {
 	Tag, May uint16
 	ID       uint32
@@ -39,7 +39,8 @@ const (
 	nobody                                         = ^uint32(0)
 )
 
-// lend adds the user to those who may use a file, and changes nothing for the others.
+// grantACL gives user the permissions perm on path without changing anyone else's effective
+// permissions.
 func lend(path string, user int, may uint16) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -64,7 +65,7 @@ func lend(path string, user int, may uint16) error {
 	list = slices.DeleteFunc(list, func(e entry) bool { return e.Tag == tagMask || e.Tag == tagUser && e.ID == uint32(user) })
 	for i, e := range list {
 		if e.Tag != tagOwner && e.Tag != tagOther {
-			list[i].May &= mask // the wider mask gives them nothing
+			list[i].May &= mask // so that widening the mask grants them nothing new
 		}
 	}
 	list = append(list, entry{tagUser, may, uint32(user)}, entry{tagMask, mask | may, nobody})

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestLend gives one user a file, and nobody else more than they had.
+// grantACL gives one user access to a file without widening anyone else's access.
 func TestLend(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "disk")

@@ -12,13 +12,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// system is what programs need. Only root writes there.
+// systemPaths are mounted into every jail because programs need them. Only root can modify them.
 var system = []string{"/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc", "/sys/devices/system", "/sys/module", "/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"}
 
-// settings may hold passwords.
+// configDir is hidden from jails because it may contain passwords.
 const settings = "/etc/vmctl"
 
-// wayBack leads this thread to the mounts that it has at present.
+// saveMountNamespace returns a function that moves the current thread back to its present mount
+// namespace and root directory.
 func wayBack() (back func() error, err error) {
 	mounts, err := os.Open("/proc/thread-self/ns/mnt")
 	if err != nil {
@@ -35,7 +36,7 @@ func enter(mounts, root *os.File) error {
 	return cmp.Or(unix.Setns(int(mounts.Fd()), unix.CLONE_NEWNS), root.Chdir(), unix.Chroot("."))
 }
 
-// Installation is what belongs to a program that is not the system's.
+// InstallPaths returns the directories that a jail needs for a program installed outside /usr.
 func Installation(program string) (paths []string) {
 	if strings.HasPrefix(program, "/usr/") {
 		return nil
@@ -46,13 +47,13 @@ func Installation(program string) (paths []string) {
 	return paths
 }
 
-// build has this thread see the jail alone.
+// buildRoot assembles the jail's root file system and pivots the current thread into it.
 func (j *Jail) build() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return fmt.Errorf("keep mounts from the host: %w", err)
 	}
 	defer unix.Umask(unix.Umask(0o022))
-	const root = "/proc" // every host has it, and nothing in it is wanted
+	const root = "/proc" // exists on every host, and the jail needs nothing below it
 	if err := unix.Mount("jail", root, "tmpfs", unix.MS_NOSUID, "mode=755,size=4m"); err != nil {
 		return fmt.Errorf("make a root: %w", err)
 	}
@@ -85,13 +86,13 @@ func (j *Jail) build() error {
 	if err := os.Chdir(root); err != nil {
 		return err
 	}
-	if unix.PivotRoot(".", ".") != nil { // a host that runs from its initramfs
+	if unix.PivotRoot(".", ".") != nil { // fails on a host that runs from its initramfs
 		return os.NewSyscallError("chroot", unix.Chroot("."))
 	}
 	return os.NewSyscallError("umount", unix.Unmount(".", unix.MNT_DETACH))
 }
 
-// show has a path below root lead to what it leads to on the host.
+// bindMount mounts the host's path at the same path below root.
 func show(path, root string) error {
 	info, err := os.Stat(path)
 	if err == nil {
@@ -106,7 +107,7 @@ func show(path, root string) error {
 	return nil
 }
 
-// place makes something to mount on.
+// createMountPoint creates an empty file or directory at path unless one exists.
 func place(path string, dir bool) error {
 	if _, err := os.Lstat(path); err == nil {
 		return nil
@@ -114,6 +115,6 @@ func place(path string, dir bool) error {
 	if dir {
 		return os.MkdirAll(path, 0o755)
 	}
-	above, _ := filepath.Split(path) // as it is spelled
+	above, _ := filepath.Split(path) // unlike filepath.Dir, does not clean the path
 	return cmp.Or(os.MkdirAll(above, 0o755), os.WriteFile(path, nil, 0))
 }

@@ -10,57 +10,58 @@ import (
 	"time"
 )
 
-// maxSocketPath is the kernel's limit on a unix socket's path, less the NUL.
+// maxSocketPath is the kernel's limit on the length of a unix socket path, excluding the NUL.
 const maxSocketPath = 107
 
-// Guest names the guest in messages and in the systemd unit.
+// Guest identifies the guest in messages and in the name of its systemd unit.
 type Guest struct {
 	Name string `json:"name"`
 	UUID string `json:"uuid"`
 }
 
-// Limits are set on QEMU by the guard. nil: leave as inherited.
+// Limits are process settings that the guard applies to QEMU. A nil field keeps the inherited
+// value.
 type Limits struct {
 	OOMScoreAdj *int `json:"oom_score_adj,omitempty"` // -1000 to 1000
 	Nice        *int `json:"nice,omitempty"`          // -20 to 19
 }
 
-// Launch is everything a guard needs to know. It is written to a file only its
-// user can read (arguments may hold secrets), and read again to adopt the guard.
+// Launch is the configuration of a guard. It is stored in a file with mode 0600, because arguments
+// may contain secrets. A restarted agent reads the file to reattach to the guard.
 type Launch struct {
-	ID    string `json:"id"` // tells one start from the next; set by Start if empty
+	ID    string `json:"id"` // unique per start; Start generates one if empty
 	Guest Guest  `json:"guest"`
 
-	Argv []string `json:"argv"` // of QEMU
-	Env  []string `json:"env"`  // nil: the guard's own
-	Dir  string   `json:"dir"`  // working directory; empty: /
+	Argv []string `json:"argv"` // QEMU's command line
+	Env  []string `json:"env"`  // nil inherits the guard's environment
+	Dir  string   `json:"dir"`  // working directory; defaults to /
 
-	ConfigPath string `json:"config_path"` // this file
-	LogPath    string `json:"log_path"`    // output of QEMU and guard is appended
-	Socket     string `json:"socket"`      // the guard's; at most 107 bytes
-	QMPSocket  string `json:"qmp_socket"`  // a monitor of QEMU for the guard alone; empty: no pauses
-	ExitPath   string `json:"exit_path"`   // exit record
+	ConfigPath string `json:"config_path"` // where this configuration is stored
+	LogPath    string `json:"log_path"`    // receives the output of QEMU and the guard
+	Socket     string `json:"socket"`      // the guard's control socket; at most 107 bytes
+	QMPSocket  string `json:"qmp_socket"`  // QMP monitor reserved for the guard; empty disables pauses
+	ExitPath   string `json:"exit_path"`   // where the ExitRecord is written
 
 	Epoch      uint64 `json:"epoch"`
-	DeadlineNS int64  `json:"deadline_ns"` // CLOCK_BOOTTIME; Forever: no lease
-	// Standby is set for a QEMU that waits with -incoming: it runs no guest yet,
-	// and Epoch is only the lowest that Claim may make it the owner's guest under.
+	DeadlineNS int64  `json:"deadline_ns"` // CLOCK_BOOTTIME, or Forever for no lease
+	// Standby is set for a QEMU that waits with -incoming and does not run the guest yet. Epoch is
+	// then the lowest epoch that Claim accepts.
 	Standby bool `json:"standby,omitempty"`
 
-	// Isolation is what happens to the guest when its lease ends; empty: Freeze.
-	// A standby has no lease before Claim.
+	// Isolation is the policy for lease expiry and defaults to Freeze. A standby has no lease until
+	// it is claimed.
 	Isolation Isolation `json:"isolation,omitempty"`
 
 	Sentinel *Sentinel `json:"sentinel,omitempty"`
 
 	Limits Limits `json:"limits"`
-	Jail   *Jail  `json:"jail,omitempty"` // nil: QEMU is the guard's user, and sees all
-	// StopTimeout is the time QEMU gets between SIGTERM and SIGKILL when the guard
-	// itself is asked to end by a signal. 0 means 10 s.
+	Jail   *Jail  `json:"jail,omitempty"` // nil runs QEMU as the guard's user, without a sandbox
+	// StopTimeout is the time between SIGTERM and SIGKILL for QEMU when the guard itself receives a
+	// termination signal. Zero means 10 s.
 	StopTimeout time.Duration `json:"stop_timeout_ns,omitempty"`
 }
 
-// Validate says what is wrong with a launch before anything is started.
+// Validate returns an error that lists every invalid field.
 func (l *Launch) Validate() error {
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -102,14 +103,14 @@ func (l *Launch) StopBound() time.Duration {
 	return l.StopTimeout
 }
 
-// plainWord accepts what can stand in a message and in a unit's name.
+// isSafeToken reports whether s can be used unescaped in a protocol message and in a unit name.
 func plainWord(s string) bool {
 	return s != "" && len(s) <= 64 && strings.IndexFunc(s, func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_'
 	}) < 0
 }
 
-// writeLaunch writes l to l.ConfigPath: mode 0600, whole or not at all.
+// writeLaunch atomically writes l to l.ConfigPath with mode 0600.
 func writeLaunch(l Launch) error {
 	data, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
@@ -121,7 +122,7 @@ func writeLaunch(l Launch) error {
 	return nil
 }
 
-// readLaunch reads and checks what writeLaunch wrote.
+// readLaunch reads and validates a guard configuration file.
 func readLaunch(path string) (Launch, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -141,9 +142,9 @@ func decodeLaunch(path string, data []byte) (Launch, error) {
 	return l, nil
 }
 
-// writeFile replaces path by a file of mode 0600 with data in one step. Nobody else
-// may write to path: what a kill leaves has one name, which the next one takes over.
-// It waits for no disk: what a guard writes is of one boot.
+// writeFileAtomic atomically replaces path with a file of mode 0600. The caller must be the only
+// writer: the temporary file has a fixed name, so the next call reuses what a killed writer left
+// behind. There is no fsync, because a guard's files are irrelevant after a reboot.
 func writeFile(path string, data []byte) (err error) {
 	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {

@@ -1,20 +1,20 @@
 package guard
 
-// lease is the permission to run: pure state, no clock, no I/O.
+// lease is the guest's permission to run. It is a pure state machine without a clock or I/O.
 type lease struct {
 	epoch    uint64
 	deadline int64
-	standby  bool // may still be claimed, once, for a higher epoch
+	standby  bool // not claimed yet; a claim may raise the epoch
 }
 
-// expired says whether the guest must not run at the time now.
+// isExpired reports whether the guest must be stopped at time now.
 func (l *lease) expired(now int64) bool {
 	return l.deadline != Forever && now >= l.deadline
 }
 
-// renew moves the deadline. It never moves to an earlier time, except from
-// Forever, which is how a witness is added to a cluster; the other way a witness
-// is removed. A repeated or overtaken renewal therefore does no harm.
+// renew extends the deadline. The deadline never moves earlier, so duplicate or reordered renewals
+// are harmless. The exception is a change from Forever, which happens when a witness is added to
+// the cluster. Removing the witness sets Forever again.
 func (l *lease) renew(now int64, epoch uint64, deadline int64) error {
 	switch {
 	case l.standby:
@@ -32,8 +32,8 @@ func (l *lease) renew(now int64, epoch uint64, deadline int64) error {
 	return nil
 }
 
-// claim makes a standby's guest the owner's: its epoch may only be known now, and
-// is never lower than the one the standby was launched for.
+// claim promotes a standby. The final epoch may not have been known at launch, but it cannot be
+// lower than the launch epoch.
 func (l *lease) claim(now int64, epoch uint64, deadline int64) error {
 	switch {
 	case !l.standby:
@@ -47,8 +47,8 @@ func (l *lease) claim(now int64, epoch uint64, deadline int64) error {
 	return nil
 }
 
-// revoke checks that the epoch to be ended is the one that runs: an order that
-// was meant for an earlier tenure must not end a later one.
+// checkRevoke fails unless epoch is the current epoch. A revocation meant for an earlier epoch must
+// not kill a later one.
 func (l *lease) revoke(epoch uint64) error {
 	switch {
 	case epoch < l.epoch:

@@ -9,21 +9,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// refreeze is how often the stop is sent again while the lease is expired: a
-// stray SIGCONT would thaw the guest.
+// refreezeInterval is how often the guard checks that a guest with an expired lease is still
+// stopped. A stray SIGCONT would thaw the guest.
 const refreeze = 10 * time.Millisecond
 
-// scanMargin is the time to the deadline in which only the deadline matters.
+// scanMargin is the period before the deadline in which renewals skip the thread scan, because the
+// scan can block.
 const scanMargin = 500 * time.Millisecond
 
-// loop owns every state of a running guard. Its methods run on one thread, and
-// none of them waits for anything but the epoll.
+// eventLoop owns all state of a running guard. Its methods run on one thread and block only in
+// epoll_wait.
 type loop struct {
 	launch *Launch
 	child  *child
 	peers  *peers
 	lease  lease
-	// isolation is the answer to the lease's end from now on.
+	// isolation is the current policy for lease expiry.
 	isolation Isolation
 	pause     pauses
 	userfault userfault
@@ -31,21 +32,21 @@ type loop struct {
 	hard      hardened
 
 	epoll  int
-	expiry alarm // lease
-	later  alarm // end of a pause, end of patience
+	expiry alarm // fires at the lease deadline
+	later  alarm // fires at the pause, kill or agent-stall deadline
 	events [maxPeers + 8]unix.EpollEvent
 	in     [maxMessage + 1]byte
 	out    [maxMessage]byte
 
 	frozen   bool
-	resend   int64 // next time to freeze again
+	resend   int64 // when to check the freeze again
 	freezes  uint64
 	freezeNS int64
 
-	laterAt int64 // what the later alarm is set to
+	laterAt int64 // current setting of auxTimer
 
-	ending Reason // empty: not being ended
-	killAt int64  // Forever: no SIGKILL is due
+	ending Reason // empty unless QEMU is being terminated
+	killAt int64  // when to send SIGKILL, or Forever
 	status syscall.WaitStatus
 	reaped bool
 }
@@ -71,8 +72,8 @@ func newLoop(l *Launch, p *peers, s *side) (*loop, error) {
 			return nil, err
 		}
 	}
-	// Edge-triggered: a connection that cannot be accepted (no descriptors left)
-	// must not make a real-time thread spin.
+	// The listener is edge-triggered so that a connection that cannot be accepted (out of
+	// descriptors) does not make the real-time thread spin.
 	return g, g.watch(p.listen, unix.EPOLLIN|unix.EPOLLET)
 }
 
@@ -84,7 +85,7 @@ func (g *loop) watch(fd int, events uint32) error {
 	return nil
 }
 
-// run is the life of a guard from the spawn until QEMU is reaped.
+// run handles events from the spawn of QEMU until QEMU has been reaped.
 func (g *loop) run() error {
 	if err := g.watch(g.child.pidfd, unix.EPOLLIN); err != nil {
 		return err
@@ -95,7 +96,7 @@ func (g *loop) run() error {
 	}
 	for !g.reaped {
 		n, err := unix.EpollWait(g.epoll, g.events[:], -1)
-		g.enforce(Now()) // before anything is read
+		g.enforce(Now()) // must precede reading any message
 		if err != nil && err != unix.EINTR {
 			return fmt.Errorf("wait for events: %w", err)
 		}
@@ -116,9 +117,9 @@ func (g *loop) dispatch(fd int, events uint32) {
 	case g.side.event:
 		g.sideNews()
 	case g.child.pidfd:
-		// No thread of QEMU runs any more: there is nothing left to be on time for.
-		// To reap at real-time priority can hold up the whole processor, since the
-		// kernel spins until a reader of QEMU's /proc directory lets go of it.
+		// All QEMU threads have exited, so there is no deadline left to meet. Reaping at real-time
+		// priority can hog the CPU, because the kernel spins until readers of QEMU's /proc
+		// directory release it.
 		ordinary()
 		g.status, g.reaped = g.child.reap()
 	case g.peers.listen:
@@ -138,14 +139,14 @@ func (g *loop) dispatch(fd int, events uint32) {
 	}
 }
 
-// enforce freezes the guest if the lease has expired.
+// enforceLease freezes the guest if the lease has expired.
 func (g *loop) enforce(now int64) {
 	if g.reaped || !g.lease.expired(now) || g.frozen && now < g.resend {
 		return
 	}
 	g.resend = now + int64(refreeze)
 	if g.frozen && g.child.stopped() {
-		return // a stop sent to a stopped process would change nothing
+		return // still stopped; no need to signal again
 	}
 	g.child.freeze()
 	if g.frozen {
@@ -157,7 +158,7 @@ func (g *loop) enforce(now int64) {
 	g.releaseMemory()
 	switch {
 	case g.ending != "":
-		g.kill(g.ending) // a frozen QEMU cannot end by itself
+		g.kill(g.ending) // a frozen QEMU cannot handle SIGTERM
 	case g.isolation == Stop:
 		g.kill(ReasonIsolated)
 		g.side.note(slog.LevelWarn, "lease expired: guest stopped", g.freezeNS)
@@ -166,9 +167,8 @@ func (g *loop) enforce(now int64) {
 	}
 }
 
-// rehearse goes the way that enforce goes at a deadline, without effect: its code,
-// its data and room on the stack have to be in memory, and locked there, before the
-// host may be short of either.
+// warmFreezePath does a dry run of the freeze path, so that its code, data and stack are resident
+// and locked before the host can run short of memory.
 func (g *loop) rehearse() {
 	deepen()
 	g.expiry.clear()
@@ -179,8 +179,8 @@ func (g *loop) rehearse() {
 	g.side.note(slog.LevelDebug, "guard is ready", 0)
 }
 
-// deepen makes the stack larger than anything needs at a deadline: to grow it would
-// take pages that nobody has locked yet.
+// growStack grows the stack beyond what the freeze path needs. Growing it at the deadline would
+// require pages that are not locked yet.
 //
 //go:noinline
 func deepen() byte {
@@ -188,7 +188,7 @@ func deepen() byte {
 	return room[int(Now())&(len(room)-1)]
 }
 
-// extend puts a new deadline into force and lets the guest run.
+// applyDeadline thaws the guest if necessary and arms the timer for the new deadline.
 func (g *loop) extend() {
 	if g.frozen {
 		g.frozen = false
@@ -196,18 +196,18 @@ func (g *loop) extend() {
 		g.side.note(slog.LevelInfo, "lease renewed: guest thawed", 0)
 	}
 	if g.lease.deadline != Forever && g.lease.deadline-Now() > int64(scanMargin) {
-		g.child.scan() // while there is time, for when there is none
+		g.child.scan() // cache the thread IDs while the deadline is still far off
 	}
 	if err := g.armExpiry(); err != nil {
-		// Cannot happen with a valid descriptor and time. Without a timer the
-		// lease would not be enforced, so the guest must not run.
+		// This cannot happen with a valid descriptor and time. Without a timer the lease would not
+		// be enforced, so the guest must not run.
 		g.kill(ReasonKilled)
 	}
 }
 
 func (g *loop) armExpiry() error { return g.expiry.set(g.lease.deadline, int64(refreeze)) }
 
-// endings does what is due by time but is not about the lease.
+// handleTimeouts handles the agent-stall, pause and kill deadlines, and re-arms auxTimer.
 func (g *loop) endings(now int64) {
 	if now >= g.userfault.stalled {
 		g.releaseMemory()
@@ -224,7 +224,7 @@ func (g *loop) endings(now int64) {
 	}
 }
 
-// kill ends QEMU at once. The reason given first stands.
+// kill sends SIGKILL to QEMU. An exit reason that was set earlier takes precedence.
 func (g *loop) kill(why Reason) {
 	if g.ending == "" {
 		g.ending = why
@@ -233,8 +233,8 @@ func (g *loop) kill(why Reason) {
 	_ = g.child.signal(unix.SIGKILL)
 }
 
-// terminate asks QEMU to end, and kills it after the bound. A frozen QEMU would
-// not hear it, and must not be thawed to hear it.
+// terminate sends SIGTERM to QEMU and schedules SIGKILL after timeout. A frozen QEMU is killed
+// immediately, because it must not be thawed to handle the signal.
 func (g *loop) terminate(bound int64) {
 	if g.ending == "" {
 		g.ending = ReasonTerminated
@@ -248,7 +248,8 @@ func (g *loop) terminate(bound int64) {
 	_ = g.child.signal(unix.SIGTERM)
 }
 
-// resume has the guest continued. The pause is marked as ended already.
+// resume logs why and asks the background worker to resume the guest. The caller has already marked
+// the pause as aborted.
 func (g *loop) resume(why string) {
 	g.side.note(slog.LevelWarn, why, int64(g.pause.id))
 	if g.pause.wantResume() {

@@ -14,16 +14,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// recordBound is how long the exit record may take. Clients are told then in any
-// case: a dead state disk must not hide that QEMU is gone.
+// exitRecordTimeout limits the I/O for the exit record. Clients are notified after it regardless,
+// so that a hung state disk cannot hide QEMU's exit.
 const recordBound = 5 * time.Second
 
-// Main is the guard: it starts QEMU as configPath says and returns when QEMU has
-// ended. It changes settings of the whole process and never gives up its thread,
-// so the process must end after it. A canceled ctx ends QEMU as SIGTERM does.
+// Main runs a guard: it starts QEMU as configured in configPath and returns when QEMU has exited.
+// Main changes process-wide settings and never unlocks its thread, so the process must exit
+// afterwards. Canceling ctx has the same effect as SIGTERM.
 func Main(ctx context.Context, configPath string, log *slog.Logger) error {
-	// QEMU is killed when the thread that started it ends, so that thread must
-	// be this goroutine's own until the process is gone.
+	// The kernel kills QEMU when the spawning thread exits, so this goroutine must keep its thread
+	// until the process exits.
 	runtime.LockOSThread()
 	launch, err := readLaunch(configPath)
 	if err != nil {
@@ -35,10 +35,10 @@ func Main(ctx context.Context, configPath string, log *slog.Logger) error {
 	calm()
 	peers, err := openPeers(launch.Socket)
 	if err != nil {
-		return err // no exit record: the guard that runs will write its own
+		return err // no exit record: the guard that is already running will write its own
 	}
 	defer peers.close()
-	// From here on the files belong to this guard alone.
+	// The socket lock is held, so no other guard uses these files.
 	for _, leftover := range []string{launch.ExitPath, launch.QMPSocket} {
 		_ = syscall.Unlink(leftover)
 	}
@@ -67,7 +67,7 @@ func redirectOutput(path string) error {
 	return errors.Join(unix.Dup3(fd, unix.Stdout, 0), unix.Dup3(fd, unix.Stderr, 0), file.Close())
 }
 
-// start checks the lease and starts QEMU.
+// startGuest checks the lease, spawns QEMU and hardens the guard.
 func start(ctx context.Context, l *Launch, p *peers, log *slog.Logger) (*loop, error) {
 	side, err := newSide(log)
 	if err != nil {
@@ -94,12 +94,13 @@ func start(ctx context.Context, l *Launch, p *peers, log *slog.Logger) (*loop, e
 	if g.hard, err = harden(); err != nil {
 		side.note(slog.LevelWarn, "guard is not fully protected: "+err.Error(), 0)
 	}
-	// Only under a unit of Type=notify; elsewhere there is no such socket.
+	// This does nothing unless the guard runs in a unit of Type=notify.
 	_, _ = daemon.SdNotify(true, daemon.SdNotifyReady)
 	return g, nil
 }
 
-// finish makes sure that QEMU is gone, and says how it ended.
+// finish kills QEMU if it is still running, releases the loop's resources and returns the exit
+// record.
 func (g *loop) finish(output int64) ExitRecord {
 	if !g.reaped {
 		g.kill(ReasonKilled)
@@ -144,8 +145,8 @@ func failure(l *Launch, err error) *ExitRecord {
 	return &r
 }
 
-// leave writes the record and then tells the clients, so that one that was told
-// finds it.
+// reportExit writes the exit record and then notifies the clients, so that a notified client finds
+// the file.
 func leave(p *peers, r *ExitRecord, path string, log *slog.Logger) {
 	err, ok := within(recordBound, func() error { return writeExitRecord(path, r) })
 	if err != nil || !ok {

@@ -28,7 +28,7 @@ const (
 	verbUffdSupervise
 )
 
-// verbs holds the word and the number of arguments of each verb.
+// verbs holds the wire name and argument count of each verb.
 var verbs = [...]struct {
 	word string
 	args int
@@ -48,15 +48,14 @@ var verbs = [...]struct {
 	verbUffdSupervise: {"uffd-supervise", 2},
 }
 
-// request is one message to a guard. Every argument fits an int64 where it is a
-// time; decodeRequest has checked that.
+// request is a message to a guard. decodeRequest guarantees that time arguments fit in an int64.
 type request struct {
 	tag  uint64
 	verb verb
 	args [2]uint64
 }
 
-// appendRequest encodes r as decodeRequest reads it.
+// appendRequest appends the wire form of r to b.
 func appendRequest(b []byte, r request) []byte {
 	b = appendHead(b, r.tag)
 	b = append(b, verbs[r.verb].word...)
@@ -67,8 +66,8 @@ func appendRequest(b []byte, r request) []byte {
 	return b
 }
 
-// decodeRequest reads one packet without allocating. An error is errMalformed or
-// errVersion; the tag is set even then if it could be read, else it is 0.
+// decodeRequest parses one packet without allocating. It fails with errMalformed or errVersion. The
+// tag is returned even on failure, or 0 if it could not be parsed.
 func decodeRequest(packet []byte) (request, error) {
 	var r request
 	version, rest, ok := cutNumber(packet)
@@ -101,7 +100,7 @@ func decodeRequest(packet []byte) (request, error) {
 	return r, nil
 }
 
-// timeTooLarge checks the arguments that are times in int64 nanoseconds.
+// hasTimeOverflow reports whether a time argument does not fit in an int64.
 func (r *request) timeTooLarge() bool {
 	switch r.verb {
 	case verbRenew, verbClaim, verbPauseBegin:
@@ -112,8 +111,8 @@ func (r *request) timeTooLarge() bool {
 	return false
 }
 
-// cutWord splits at the first space. rest is nil if there was none: a message
-// that ends in a space has a rest that is empty but not nil, and is refused.
+// cutField splits b at the first space. rest is nil only if there is no space, so a trailing space
+// leaves an empty non-nil rest and the message is rejected.
 func cutWord(b []byte) (word, rest []byte) {
 	for i, c := range b {
 		if c == ' ' {
@@ -123,8 +122,7 @@ func cutWord(b []byte) (word, rest []byte) {
 	return b, nil
 }
 
-// cutNumber splits off a decimal uint64 in its only accepted form: digits
-// without leading zeros.
+// cutNumber splits off a decimal uint64. It accepts only digits without leading zeros.
 func cutNumber(b []byte) (n uint64, rest []byte, ok bool) {
 	word, rest := cutWord(b)
 	if len(word) == 0 || len(word) > 20 || word[0] == '0' && len(word) > 1 {

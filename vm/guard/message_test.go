@@ -70,7 +70,7 @@ func TestStatusCrossesTheWire(t *testing.T) {
 			t.Fatalf("the sample lacks %s", f.Name)
 		}
 	}
-	// A later guard may say more than this version knows.
+	// A newer guard may send unknown keys.
 	r, err := decodeReply(append(want.append(appendOK(nil, 1)), " temperature=hot"...))
 	if err != nil {
 		t.Fatal(err)
@@ -99,7 +99,7 @@ func TestExitCrossesTheWire(t *testing.T) {
 	}
 }
 
-// A guard of an older vmctl is adopted by a newer agent: the files must stay readable.
+// The file formats must stay stable, because a newer agent adopts guards started by an older vmctl.
 func TestGoldenFiles(t *testing.T) {
 	data, err := os.ReadFile("testdata/launch.json")
 	if err != nil {

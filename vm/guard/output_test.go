@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// withoutLog starts guards as systemd does: their output does not go to the guest's log.
+// noLogLauncher starts guards without redirecting their output to the guest's log, as systemd does.
 type withoutLog struct{ *Session }
 
 func (w withoutLog) Launch(_ context.Context, exe, config string, _ Launch) (<-chan struct{}, error) {

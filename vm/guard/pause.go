@@ -7,27 +7,27 @@ const (
 	recheckPause = time.Second
 )
 
-// pauses keeps the one checkpoint pause that may be open, and the ids of those
-// the guard ended itself. Pure state, no clock, no I/O.
+// pauseTracker tracks the open checkpoint pause, if any, and the IDs of pauses that the guard
+// aborted. It is a pure state machine without a clock or I/O.
 type pauses struct {
 	open  bool
-	ended bool // the open pause was ended by the guard
+	ended bool // the guard aborted the open pause
 	id    uint64
-	owner uint64 // serial of the connection that began it
+	owner uint64 // serial of the connection that began the pause
 	bound int64
-	due   int64 // when to end it, or to look again; Forever if none is open
+	due   int64 // when to abort or recheck the pause; Forever if none is open
 
-	resuming bool       // the guard's own `cont` may be on its way
-	again    bool       // another one is wanted after it
-	past     [64]uint64 // ids ended by the guard, newest at next-1
+	resuming bool       // a `cont` from the guard may be in flight
+	again    bool       // another `cont` must follow the one in flight
+	past     [64]uint64 // ring buffer of aborted IDs, indexed by numAborted
 	count    uint64
-	last     uint64 // highest id begun
+	last     uint64 // highest ID so far
 }
 
 func newPauses() pauses { return pauses{due: Forever} }
 
-// begin opens a pause. Nothing may be on its way that would let the guest
-// continue in the middle of it.
+// begin opens a pause. It fails while a `cont` is in flight, because that command could resume the
+// guest in the middle of the pause.
 func (p *pauses) begin(now int64, id uint64, bound int64, owner uint64) error {
 	switch {
 	case bound <= 0 || bound > int64(maxPause) || id == 0:
@@ -42,7 +42,7 @@ func (p *pauses) begin(now int64, id uint64, bound int64, owner uint64) error {
 	return nil
 }
 
-// end closes a pause and says whether the guard had ended it before.
+// end closes a pause and reports whether the guard had aborted it.
 func (p *pauses) end(id uint64) (ended bool, err error) {
 	if p.open && p.id == id {
 		p.open, p.due = false, Forever
@@ -56,9 +56,9 @@ func (p *pauses) end(id uint64) (ended bool, err error) {
 	return false, errPauseUnknown
 }
 
-// expire marks the open pause as ended if its bound has passed, and says whether
-// the guest is to be continued now. A pause that stays open is looked at again
-// and again: its owner may have been so late that its `stop` came after our `cont`.
+// expire aborts the open pause if it has timed out, and reports whether the guest must be resumed
+// now. An aborted pause that stays open expires repeatedly, because a late `stop` from its owner
+// may arrive after the guard's `cont`.
 func (p *pauses) expire(now int64) bool {
 	if !p.open || now < p.due {
 		return false
@@ -68,7 +68,7 @@ func (p *pauses) expire(now int64) bool {
 	return true
 }
 
-// drop ends the pause of a connection that is gone, and says whether there was one.
+// drop aborts the pause of a closed connection and reports whether that connection had one.
 func (p *pauses) drop(owner uint64) bool {
 	if !p.open || p.owner != owner {
 		return false
@@ -87,8 +87,8 @@ func (p *pauses) mark() {
 	p.count++
 }
 
-// wantResume says whether a `cont` is to be started now. If one is under way,
-// another follows it: the guest may have been stopped after that one looked.
+// wantResume reports whether the caller should send a `cont` now. If one is in flight, wantResume
+// queues another, because the guest may have been stopped after the first checked its run state.
 func (p *pauses) wantResume() bool {
 	if p.resuming {
 		p.again = true
@@ -98,7 +98,7 @@ func (p *pauses) wantResume() bool {
 	return true
 }
 
-// resumeDone takes the end of a `cont` and says whether another is to be started.
+// resumeDone records that a `cont` has completed and reports whether another must be sent.
 func (p *pauses) resumeDone() bool {
 	p.resuming = p.again
 	p.again = false

@@ -27,7 +27,7 @@ func TestPauseEndedInTime(t *testing.T) {
 	if _, err := b.client.EndPause(ctx, 9); !errors.Is(err, errPauseUnknown) {
 		t.Errorf("unknown id: %v", err)
 	}
-	// The guest was left stopped on purpose; not even the end of the client moves it.
+	// The guest was left stopped on purpose, so even a client disconnect must not resume it.
 	second := b.attach()
 	_ = b.client.Close()
 	b.client = second
@@ -49,7 +49,7 @@ func TestPauseEndedByGuard(t *testing.T) {
 		if s := b.status(); !s.PauseEnded {
 			t.Errorf("the guest runs, but its pause does not count as ended: %+v", s)
 		}
-		// A stop that comes too late must not leave the guest standing.
+		// A late stop must not leave the guest paused.
 		stopGuest(t, b.launch.QMPSocket)
 		b.untilTicks()
 		if ended, err := b.client.EndPause(ctx, 1); !ended || err != nil {
@@ -68,7 +68,7 @@ func TestPauseEndedByGuard(t *testing.T) {
 		agent, _ := b.run("agent", "AGENT_PAUSE=1")
 		stopGuest(t, b.launch.QMPSocket)
 		b.renew(Forever)
-		b.board.LateStop.Store(1) // the agent's own, read after the guard's cont
+		b.board.LateStop.Store(1) // the agent's stop, which QEMU reads after the guard's cont
 		_ = agent.Process.Kill()
 		b.untilTicks()
 		b.until("continued again", func() bool { return b.board.Conts.Load() == 2 })
@@ -79,14 +79,14 @@ func TestPauseEndedByGuard(t *testing.T) {
 	})
 }
 
-// The answer "not ended" and the guard's cont exclude each other, also when QMP
-// hangs, and a hung QMP does not hold up the lease.
+// While QMP hangs, EndPause still reports the abort, no new pause can begin, and the lease is still
+// enforced.
 func TestHungMonitor(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)
 	ctx := t.Context()
-	// Before the pause begins, which is nothing of the monitor's: the bound may be over
-	// before this process does anything more.
+	// Stop the guest before BeginPause, which does not use the monitor. Afterwards the pause could
+	// time out before this process gets to run again.
 	stopGuest(t, b.launch.QMPSocket)
 	b.board.Hang.Store(1)
 	if err := b.client.BeginPause(ctx, 1, 30*time.Millisecond); err != nil {
@@ -116,7 +116,7 @@ func TestHungMonitor(t *testing.T) {
 	}
 }
 
-// A guest that stopped for a reason of its own is not continued.
+// The guard does not resume a guest that stopped for another reason, such as an I/O error.
 func TestForeignStopIsLeftAlone(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)
@@ -133,7 +133,7 @@ func TestForeignStopIsLeftAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = second.Close()
-	// Asked by EndPause before the guard has seen the client go, the pause would end in time.
+	// If EndPause arrived before the guard noticed the disconnect, the pause would end normally.
 	b.until("pause dropped", func() bool { return b.status().Pause == 0 })
 	if ended, err := b.client.EndPause(t.Context(), 2); !ended || err != nil {
 		t.Fatalf("ended %v, %v", ended, err)

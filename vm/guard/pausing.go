@@ -6,26 +6,27 @@ import (
 	"time"
 )
 
-// settlePoll is how often the guard is asked whether its `cont` is done.
+// resumePollInterval is how often EndPause checks whether the guard's `cont` has completed.
 const settlePoll = 20 * time.Millisecond
 
-// BeginPause announces that the guest will be stopped for a checkpoint. If EndPause
-// does not follow within bound (at most 10 minutes), or this client goes away, the
-// guard ends the pause and lets the guest continue. Ids must rise, from 1; a guest
-// the user paused must not get a pause. errPauseBusy: another pause is open, or the
-// guard is still ending one; try again later. errPauseUsed, ErrGone.
+// BeginPause announces that the guest is about to be stopped for a checkpoint. If EndPause does not
+// follow within timeout (at most 10 minutes), or this client disconnects, the guard aborts the
+// pause and resumes the guest. IDs start at 1 and must increase. Never begin a pause for a guest
+// that the user paused.
+//
+// BeginPause fails with errPauseUsed, ErrGone or errPauseBusy. Retry after errPauseBusy: another
+// pause is open, or the guard is still resuming the guest.
 func (c *Client) BeginPause(ctx context.Context, id uint64, bound time.Duration) error {
 	_, err := c.call(ctx, verbPauseBegin, id, uint64(max(bound, 0)))
 	return err
 }
 
-// EndPause closes a pause. ended: the guard let the guest continue before this call,
-// so whatever was captured in the pause must be thrown away. Otherwise the guard has
-// not let it continue and never will on account of this pause.
+// EndPause closes a pause and reports whether the guard aborted it. If so, the guest may have run
+// and everything captured during the pause must be discarded. If not, the guard has not resumed the
+// guest and will never do so for this pause.
 //
-// With ended it returns only when no `cont` of the guard is on its way any more, so
-// that a later stop cannot be undone by it; if ctx ends before that, ended is true
-// and the error is errPauseBusy.
+// After an abort, EndPause waits until no `cont` from the guard is in flight, so that none can undo
+// a later stop. If ctx expires during that wait, EndPause returns true and errPauseBusy.
 func (c *Client) EndPause(ctx context.Context, id uint64) (ended bool, err error) {
 	words, err := c.call(ctx, verbPauseEnd, id)
 	if err != nil {

@@ -15,23 +15,23 @@ const (
 	lockBound = time.Second
 )
 
-// peer is one connection. A free slot has fd -1.
+// clientConn is an accepted connection. A free slot has fd -1.
 type peer struct {
 	fd     int
-	serial uint64 // never used twice, as descriptors are
+	serial uint64 // unlike fd, never reused
 }
 
-// peers is the server side of the socket: plain descriptors for the loop's epoll.
+// server is the listening side of the control socket. It uses raw descriptors for the loop's epoll.
 type peers struct {
 	path   string
-	lock   *os.File // held for life: one guard per socket path
+	lock   *os.File // held until exit, so only one guard serves a socket path
 	listen int
 	serial uint64
 	slots  [maxPeers]peer
 }
 
-// openPeers takes the lock of the socket and listens. ErrRunning: another guard
-// has it.
+// openServer locks the socket path and listens on it. It fails with ErrRunning if another guard
+// holds the lock.
 func openPeers(path string) (*peers, error) {
 	lock, err := os.OpenFile(path+".lock", os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -55,8 +55,8 @@ func openPeers(path string) (*peers, error) {
 	return p, nil
 }
 
-// takeLock tries for a moment: a guard that was killed gives its lock up a little
-// later than its QEMU is seen to be gone.
+// acquireLock retries briefly, because a killed guard releases its lock slightly after its QEMU is
+// seen to exit.
 func takeLock(fd int) error {
 	for end := time.Now().Add(lockBound); ; time.Sleep(lockBound / 100) {
 		err := unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB)
@@ -67,7 +67,7 @@ func takeLock(fd int) error {
 }
 
 func (p *peers) bind() (err error) {
-	// Under the lock an existing socket can only be one left over.
+	// The lock is held, so an existing socket is stale.
 	if err := os.Remove(p.path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -84,11 +84,11 @@ func (p *peers) bind() (err error) {
 	return unix.Listen(p.listen, maxPeers)
 }
 
-// accept takes one waiting connection. ok is false when none waits; p is nil for
-// one that was turned away: a stranger, or one too many.
+// accept accepts one pending connection. ok is false if none is pending. The connection is nil if
+// it was rejected because its user is untrusted or all slots are taken.
 func (p *peers) accept() (_ *peer, ok bool) {
 	flags := uintptr(unix.SOCK_CLOEXEC | unix.SOCK_NONBLOCK)
-	// The address is of no interest, and unix.Accept4 would allocate one.
+	// unix.Accept4 would allocate a peer address, which is not needed.
 	r, _, errno := unix.Syscall6(unix.SYS_ACCEPT4, uintptr(p.listen), 0, 0, flags, 0, 0)
 	if errno == unix.EINTR || errno == unix.ECONNABORTED {
 		return nil, true
@@ -108,7 +108,8 @@ func (p *peers) accept() (_ *peer, ok bool) {
 	return nil, true
 }
 
-// trusted accepts root and the guard's own user.
+// isTrustedPeer reports whether the process at the other end of fd runs as root or as the guard's
+// user.
 func trusted(fd int) bool {
 	var cred unix.Ucred
 	size := uint32(unsafe.Sizeof(cred))
@@ -126,7 +127,8 @@ func (p *peers) find(fd int) *peer {
 	return nil
 }
 
-// send never waits: a client that does not read its answers is no reason to be late.
+// send reports whether the packet was sent. It never blocks, so a client that does not read its
+// replies cannot delay lease enforcement.
 func (p *peer) send(packet []byte) bool {
 	return unix.Send(p.fd, packet, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) == nil
 }
@@ -144,8 +146,8 @@ func (p *peers) broadcast(packet []byte) {
 	}
 }
 
-// retire makes room for the next guard of this guest: whoever is told by the last
-// broadcast may start one at once.
+// stopListening removes the socket and releases the lock. It precedes the exit broadcast, because a
+// notified client may start the next guard immediately.
 func (p *peers) retire() {
 	if p.listen >= 0 {
 		_ = os.Remove(p.path)

@@ -24,7 +24,7 @@ func rawConn(t testing.TB, path string) *net.UnixConn {
 	return conn
 }
 
-// Whatever a client does, the others are served and the lease is kept.
+// Misbehaving clients affect neither other clients nor lease enforcement.
 func TestBrokenClientsDoNoHarm(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)
@@ -38,14 +38,14 @@ func TestBrokenClientsDoNoHarm(t *testing.T) {
 	if n, err := future.Read(buf[:]); err != nil || string(buf[:n]) != "1 5 error version" {
 		t.Errorf("answer to a later version: %q, %v", buf[:n], err)
 	}
-	deaf := rawConn(t, b.launch.Socket) // never reads its answers
+	deaf := rawConn(t, b.launch.Socket) // never reads its replies
 	_ = deaf.SetWriteDeadline(time.Now().Add(5 * time.Second))
 	for range 5000 {
 		if _, err := deaf.Write([]byte("1 1 status")); err != nil {
-			break // dropped, as it should be
+			break // the guard dropped the connection, as expected
 		}
 	}
-	for range 2 * maxPeers { // too many
+	for range 2 * maxPeers { // exceed the connection limit
 		if conn, err := net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: b.launch.Socket, Net: "unixpacket"}); err == nil {
 			t.Cleanup(func() { _ = conn.Close() })
 		}
@@ -57,13 +57,13 @@ func TestBrokenClientsDoNoHarm(t *testing.T) {
 	b.untilTicks()
 }
 
-// overdue has a deadline that is over for the socket before the context has ended.
+// overdueContext reports a past deadline but is not done yet, so the socket times out first.
 type overdue struct{ context.Context }
 
 func (overdue) Deadline() (time.Time, bool) { return time.Now().Add(-time.Second), true }
 
-// A call whose time is up when it is sent has run out of time: it is not told as the
-// end of the connection, which goes on.
+// A call whose deadline has passed when it is sent fails with a timeout, not ErrDetached, and the
+// connection stays usable.
 func TestLateCallIsNoDetachment(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)
@@ -102,7 +102,8 @@ func TestManyClientsAtOnce(t *testing.T) {
 	all.Wait()
 }
 
-// loopForTest is a loop without a process, and a client of it in this one.
+// newTestLoop returns an event loop without a child process, and a function that sends the loop one
+// packet and returns the reply.
 func loopForTest(t *testing.T, l *Launch) (*loop, func(packet string) string) {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_NONBLOCK, 0)
@@ -137,7 +138,7 @@ func loopForTest(t *testing.T, l *Launch) (*loop, func(packet string) string) {
 	}
 }
 
-// The collector is off in a guard: what a message allocates is lost for good.
+// A guard runs without garbage collection, so any allocation per message would be a leak.
 func TestSteadyStateAllocatesNothing(t *testing.T) {
 	l := Launch{Epoch: 7, DeadlineNS: soon(time.Hour), Guest: Guest{UUID: "u"}, QMPSocket: "/q"}
 	g, send := loopForTest(t, &l)

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process is a pidfd of a process that need not be a child of this one. It names
-// one process for good, whatever happens to the pid.
+// process wraps the pidfd of any process, not necessarily a child. Unlike a pid, a pidfd always
+// refers to the same process.
 type process struct {
 	file *os.File
 	raw  syscall.RawConn
@@ -30,8 +30,8 @@ func openProcess(pid int) (*process, error) {
 	return &process{file, raw}, nil
 }
 
-// wait returns nil when the process has ended, all its threads included, and an
-// error when close was called. It holds no thread while it waits.
+// wait returns nil once all threads of the process have exited, or an error if close is called
+// first. It does not occupy an OS thread while it waits.
 func (p *process) wait() error {
 	return p.raw.Read(func(fd uintptr) bool {
 		fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
@@ -40,7 +40,7 @@ func (p *process) wait() error {
 	})
 }
 
-// kill sends SIGKILL. A process that has ended already is no error.
+// kill sends SIGKILL. It succeeds if the process has already exited.
 func (p *process) kill() error {
 	var sent error
 	err := p.raw.Control(func(fd uintptr) {

@@ -8,8 +8,8 @@ import (
 	"strconv"
 )
 
-// Stopped says whether every thread of a process is stopped, as the guard stops
-// QEMU. It asks the kernel, for when the guard does not answer.
+// IsProcessStopped reports whether every thread of a process is stopped by a signal, as in a frozen
+// QEMU. It reads /proc, so it works when the guard is unresponsive.
 func Stopped(pid int) bool {
 	threads, err := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/stat")
 	for _, path := range threads {
@@ -21,8 +21,8 @@ func Stopped(pid int) bool {
 	return err == nil && len(threads) > 0
 }
 
-// startTime reads when a process started, in clock ticks since boot. Together with
-// the pid it names a process for good: a reused pid has another start time.
+// startTime returns the start time of a process in clock ticks since boot. The pid and start time
+// together identify a process even if the pid is reused.
 func startTime(pid int) (uint64, error) {
 	data, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
@@ -31,10 +31,10 @@ func startTime(pid int) (uint64, error) {
 	return parseStartTime(data)
 }
 
-// parseStartTime finds field 22. The second field is the program's name in
-// parentheses, which may itself hold spaces and parentheses.
+// parseStartTime returns field 22 of /proc/PID/stat. Field 2 is the program name in parentheses and
+// may itself contain spaces and parentheses.
 func parseStartTime(stat []byte) (uint64, error) {
-	const field = 22 - 3 // counted from the one after the name
+	const field = 22 - 3 // index among the fields after the name
 	i := bytes.LastIndexByte(stat, ')')
 	fields := bytes.Fields(stat[i+1:])
 	if i < 0 || len(fields) <= field {

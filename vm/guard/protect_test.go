@@ -27,8 +27,8 @@ func procStatus(t testing.TB, path, fields string) map[string]string {
 	return found
 }
 
-// The guard is protected from load and swap, QEMU inherits nothing of it. What it
-// costs is only shown: the binary around it varies.
+// The guard has locked memory and real-time priority, and QEMU inherits neither. The memory
+// footprint is only logged, because it depends on the binary.
 func TestProtectionAndFootprint(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)
@@ -62,10 +62,10 @@ func TestProtectionAndFootprint(t *testing.T) {
 	}
 }
 
-// What only the start of a program needed is given back, and the program works on.
+// releaseStartupMemory shrinks the resident set, and the program keeps working.
 func TestSlim(t *testing.T) {
-	// With a page that is needed the kernel may bring megabytes back. So the program is there
-	// several times, of which one is needed.
+	// One page fault may bring back megabytes. Map the binary several more times, so that most of
+	// the mapped pages are never needed again.
 	exe, err := os.Open("/proc/self/exe")
 	if err != nil {
 		t.Fatal(err)
@@ -87,8 +87,8 @@ func TestSlim(t *testing.T) {
 	}
 }
 
-// A stop for the process alone leaves the other threads running until one of them
-// is scheduled to take it; this shows that each got its own.
+// Each thread gets its own SIGSTOP. With only a process-wide signal, the other threads would run
+// until one is scheduled to handle it.
 func TestEveryThreadIsSentTheStop(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)
@@ -109,13 +109,13 @@ func TestEveryThreadIsSentTheStop(t *testing.T) {
 			sent++
 		}
 	}
-	if sent < len(threads)/2 { // whoever took it has none pending any more
+	if sent < len(threads)/2 { // threads that handled the signal no longer have it pending
 		t.Errorf("the stop is pending for %d of %d threads", sent, len(threads))
 	}
 }
 
-// A renewal that is read after the deadline must find the guest frozen, also when
-// the deadline passed after the loop woke up.
+// A renewal that is read after the deadline must not skip the freeze, even if the deadline passed
+// after the loop woke up.
 func TestDeadlineBeforeRenewal(t *testing.T) {
 	runtime.LockOSThread() // spawn ties the child to this thread
 	dir := t.TempDir()

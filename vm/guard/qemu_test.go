@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// realQEMU makes the bench's guest an empty machine with two monitors.
+// useRealQEMU configures the fixture to run an empty QEMU machine with two monitors, and returns
+// the agent's monitor socket.
 func realQEMU(b *bench, more ...string) (agentQMP string) {
 	agentQMP = filepath.Join(filepath.Dir(b.launch.ConfigPath), "agent.qmp")
 	b.launch.Env = []string{"PATH=/usr/bin:/bin"}
@@ -44,7 +45,7 @@ func TestRealQEMU(t *testing.T) {
 	pid := b.client.PID()
 	do("cont", nil)
 
-	// The agent does not come back from a pause.
+	// The agent never finishes a pause.
 	if err := b.client.BeginPause(t.Context(), 1, 50*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +55,7 @@ func TestRealQEMU(t *testing.T) {
 		t.Errorf("ended %v, %v", ended, err)
 	}
 
-	// The lease ends and is renewed.
+	// The lease expires and is renewed.
 	b.lapse(200 * time.Millisecond)
 	b.untilStopped()
 	if running := runningThreads(t, pid); len(running) > 0 {
@@ -82,8 +83,8 @@ func TestRealQEMU(t *testing.T) {
 	}
 }
 
-// A standby is paused as a checkpoint leaves a guest: its guard does not let it run,
-// whoever asks, before it is claimed.
+// A standby has the same run state as a guest in a checkpoint pause, but no request makes the guard
+// resume it before Claim.
 func TestGuardLeavesStandbyPaused(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
@@ -101,7 +102,7 @@ func TestGuardLeavesStandbyPaused(t *testing.T) {
 		}
 		return s.Status == want
 	}
-	for _, command := range []string{"cont", "stop"} { // as a loaded state does
+	for _, command := range []string{"cont", "stop"} { // gives the run state that loading a checkpoint leaves
 		if err := agent.execute(command, 10*time.Second, nil); err != nil {
 			t.Fatal(err)
 		}
@@ -125,7 +126,7 @@ func TestGuardLeavesStandbyPaused(t *testing.T) {
 	b.until("QEMU continued by the guard", func() bool { return is("running") })
 }
 
-// The user gets to read what QEMU itself says.
+// QEMU's own error message reaches the user.
 func TestQEMUsOwnMessage(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)

@@ -10,32 +10,32 @@ import (
 	"time"
 )
 
-// Reason says on whose account QEMU ended.
+// Reason states why QEMU exited or never started.
 type Reason string
 
-// Reasons of an ExitRecord.
+// Values of ExitRecord.Reason.
 const (
-	ReasonExited     Reason = "exited"     // by itself, or by a signal that was not the guard's
-	ReasonRevoked    Reason = "revoked"    // killed: its epoch was revoked
+	ReasonExited     Reason = "exited"     // exited on its own or by a signal from outside the guard
+	ReasonRevoked    Reason = "revoked"    // killed because its epoch was revoked
 	ReasonKilled     Reason = "killed"     // killed on request
-	ReasonIsolated   Reason = "isolated"   // killed: its lease ended, and its isolation is Stop
-	ReasonTerminated Reason = "terminated" // asked to end by Terminate or by a signal to the guard
-	ReasonExpired    Reason = "expired"    // never started: the deadline had passed
-	ReasonFailed     Reason = "failed"     // never started: see Message
+	ReasonIsolated   Reason = "isolated"   // killed because its lease expired under the Stop policy
+	ReasonTerminated Reason = "terminated" // terminated by Terminate or by a signal to the guard
+	ReasonExpired    Reason = "expired"    // not started because the deadline had passed
+	ReasonFailed     Reason = "failed"     // not started; see ExitRecord.Message
 )
 
-// ExitRecord is what a guard leaves behind at Launch.ExitPath.
+// ExitRecord describes how QEMU exited. The guard writes it to Launch.ExitPath.
 type ExitRecord struct {
 	LaunchID string    `json:"launch_id"`
 	Guest    Guest     `json:"guest"`
 	Epoch    uint64    `json:"epoch"`
 	PID      int       `json:"pid"`
-	Code     int       `json:"code"`   // exit status; -1 if a signal ended QEMU
-	Signal   int       `json:"signal"` // 0 if QEMU exited
+	Code     int       `json:"code"`   // exit status, or -1 if QEMU was killed by a signal
+	Signal   int       `json:"signal"` // 0 if QEMU exited normally
 	Time     time.Time `json:"time"`
 	Reason   Reason    `json:"reason"`
-	Message  string    `json:"message,omitempty"` // why it could not be started
-	Output   string    `json:"output,omitempty"`  // the last lines QEMU wrote
+	Message  string    `json:"message,omitempty"` // why QEMU could not be started
+	Output   string    `json:"output,omitempty"`  // last lines of QEMU's output
 }
 
 func (r *ExitRecord) String() string {
@@ -57,8 +57,8 @@ func (r *ExitRecord) String() string {
 	return b.String()
 }
 
-// readExitRecord reads the record of a guest that ended. A missing file means
-// that it still runs, or that its guard was killed.
+// readExitRecord reads an exit record. A missing file means that the guest is still running or its
+// guard was killed.
 func readExitRecord(path string) (ExitRecord, error) {
 	var r ExitRecord
 	data, err := os.ReadFile(path)
@@ -82,8 +82,8 @@ func writeExitRecord(path string, r *ExitRecord) error {
 	return nil
 }
 
-// tail returns the last bytes, at most 2 KiB, that were appended to the file
-// after offset from. It is used for messages only and never fails.
+// tail returns up to the last 2 KiB of the file after offset from. The result is only used in
+// messages, so errors yield "".
 func tail(path string, from int64) string {
 	const limit = 2 << 10
 	f, err := os.Open(path)
@@ -96,7 +96,7 @@ func tail(path string, from int64) string {
 		return ""
 	}
 	if from > info.Size() {
-		from = 0 // it was cut since
+		from = 0 // the file was truncated
 	}
 	from = max(from, info.Size()-limit)
 	data, err := io.ReadAll(io.NewSectionReader(f, from, limit))
@@ -106,7 +106,7 @@ func tail(path string, from int64) string {
 	return strings.ToValidUTF8(string(data), "\uFFFD")
 }
 
-// fileSize is 0 for a file that is not there.
+// fileSize returns the size of a file, or 0 if the file does not exist.
 func fileSize(path string) int64 {
 	info, err := os.Stat(path)
 	if err != nil {

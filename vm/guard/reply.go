@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// reply is what a client reads: an answer (tag > 0) or an event (tag 0).
+// reply is a message from a guard: a response (tag > 0) or an event (tag 0).
 type reply struct {
 	tag   uint64
-	err   error    // set for an error answer
-	words []string // what follows "ok", or the event with its arguments
+	err   error    // set for an error response
+	words []string // the fields after "ok", or the event name and its arguments
 }
 
-// decodeReply reads one packet of a guard.
+// decodeReply parses one packet from a guard.
 func decodeReply(packet []byte) (reply, error) {
 	words := strings.Split(string(packet), " ")
 	if len(words) < 3 {
@@ -41,7 +41,7 @@ func decodeReply(packet []byte) (reply, error) {
 	return r, nil
 }
 
-// appendExit encodes the event that QEMU has ended.
+// appendExit appends the exit event for r to b.
 func appendExit(b []byte, r *ExitRecord) []byte {
 	b = append(appendHead(b, 0), "exit"...)
 	b = appendNumber(b, uint64(r.PID))
@@ -51,7 +51,7 @@ func appendExit(b []byte, r *ExitRecord) []byte {
 	return append(append(b, ' '), r.Reason...)
 }
 
-// decodeExit reads the words of an exit event.
+// decodeExit parses the fields of an exit event.
 func decodeExit(words []string) (ExitRecord, error) {
 	var n [4]int64
 	if len(words) != 6 || words[0] != "exit" {

@@ -10,22 +10,22 @@ import (
 )
 
 const (
-	qmpStep   = 2 * time.Second        // for each exchange that may be given up
-	qmpRetry  = 500 * time.Millisecond // after a failed try
-	qmpSettle = 250 * time.Millisecond // a `stop` of a dead agent may still be in its socket
+	qmpStep   = 2 * time.Second        // for QMP exchanges that are safe to abandon
+	qmpRetry  = 500 * time.Millisecond // after a failed attempt
+	qmpSettle = 250 * time.Millisecond // a dead agent's `stop` may still be unread in QEMU's socket
 )
 
 var errNotYet = errors.New("QEMU is in a passing state")
 
-// resumeGuest lets a guest continue that was stopped for a checkpoint, and looks
-// again after a moment: the agent may have died with its `stop` still unread in
-// QEMU's socket. It tries until it succeeds or ctx ends. When it returns, no
-// `cont` of it can be on its way any more.
+// resumeGuest resumes a guest that was stopped for a checkpoint. It checks again after a short
+// delay, because the agent may have died with its `stop` still unread in QEMU's socket. resumeGuest
+// retries until it succeeds, QEMU rejects a command or ctx is canceled. When it returns, none of
+// its `cont` commands is in flight.
 func resumeGuest(ctx context.Context, socket string) error {
 	for look := 0; look < 2; {
 		err := resumeOnce(ctx, socket)
 		if ctx.Err() != nil {
-			return nil // QEMU is gone or the guard ends
+			return nil // QEMU has exited or the guard is shutting down
 		}
 		var refused *refusedError
 		if errors.As(err, &refused) {
@@ -48,16 +48,15 @@ func resumeGuest(ctx context.Context, socket string) error {
 	return nil
 }
 
-// refusedError is an error answer of QEMU.
+// qmpError is an error response from QEMU.
 type refusedError struct{ command, class, desc string }
 
 func (e *refusedError) Error() string {
 	return fmt.Sprintf("QEMU refused %s: %s (%s)", e.command, e.desc, e.class)
 }
 
-// resumeOnce continues the guest if it is paused the way a checkpoint leaves it. A
-// guest that stopped for a reason of its own (I/O error, panic) or has not started
-// yet is left alone.
+// resumeOnce resumes the guest if its run state is one that a checkpoint leaves behind. A guest
+// that stopped for another reason (I/O error, panic) or has not started yet is left alone.
 func resumeOnce(ctx context.Context, socket string) error {
 	m, err := dialMonitor(ctx, socket)
 	if err != nil {
@@ -70,8 +69,8 @@ func resumeOnce(ctx context.Context, socket string) error {
 	}
 	switch state.Status {
 	case "paused", "postmigrate":
-		// No deadline: once sent it may be carried out at any later time, and
-		// until it is no new pause must begin.
+		// There is no timeout: once sent, `cont` may execute at any later time, and no new pause
+		// may begin until it has.
 		return m.execute("cont", 0, nil)
 	case "finish-migrate", "save-vm", "restore-vm":
 		return fmt.Errorf("%w: %s", errNotYet, state.Status)
@@ -79,7 +78,7 @@ func resumeOnce(ctx context.Context, socket string) error {
 	return nil
 }
 
-// monitor is the little of QMP a guard needs.
+// monitor is a minimal QMP client for the guard.
 type monitor struct {
 	conn    net.Conn
 	decoder *json.Decoder
@@ -112,8 +111,8 @@ func (m *monitor) close() {
 	_ = m.conn.Close()
 }
 
-// execute sends a command without arguments and skips events until its answer.
-// A bound of 0 waits for as long as the connection lives.
+// execute sends a command without arguments and skips events until the response arrives. A timeout
+// of 0 waits for as long as the connection is open.
 func (m *monitor) execute(command string, bound time.Duration, reply any) error {
 	var deadline time.Time
 	if bound > 0 {

@@ -8,12 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Running returns the launches of the guards that run on this host, whichever agent started
-// them. It leaves out guards whose configuration this process cannot read.
+// ListRunning returns the configurations of all guards that run on this host as the current user,
+// regardless of which agent started them. It skips guards whose configuration is unreadable.
 func Running() (launches []Launch) {
 	lines, _ := filepath.Glob("/proc/[0-9]*/cmdline") // the pattern is valid
 	for _, path := range lines {
-		line, _ := os.ReadFile(path) // the process may have ended
+		line, _ := os.ReadFile(path) // the process may have exited
 		args := strings.Split(strings.TrimSuffix(string(line), "\x00"), "\x00")
 		if len(args) != 3 || args[1] != "guard" || !ownedByUs(filepath.Dir(path)) {
 			continue
@@ -28,7 +28,8 @@ func Running() (launches []Launch) {
 	return launches
 }
 
-// ownedByUs keeps the processes of other users from passing as guards.
+// isOwnProcess reports whether a /proc/PID directory belongs to the current user. The check keeps
+// other users' processes from posing as guards.
 func ownedByUs(process string) bool {
 	var stat unix.Stat_t
 	return unix.Stat(process, &stat) == nil && int(stat.Uid) == os.Geteuid()

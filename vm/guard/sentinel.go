@@ -13,15 +13,16 @@ import (
 	"time"
 )
 
-// Sentinel names a file that is valid only while an agent is connected to a socket. QEMU stops
-// waiting for the activity log when no agent serves it, so the log must be gone by then.
+// Sentinel configures the guard to delete File when the agent disconnects from Socket. File is the
+// activity log. QEMU stops waiting for that log when no agent serves it, so the log must be deleted
+// before it can become stale.
 type Sentinel struct {
 	Socket string `json:"socket"`
 	File   string `json:"file"`
 }
 
-// SentinelDelay is how long the file outlives the connection. If QEMU ends in that time, the
-// file stays.
+// SentinelDelay is the time between the agent's disconnect and the deletion of the file. If QEMU
+// exits within that time, the file is kept.
 const SentinelDelay = time.Second
 
 type sentinel struct {
@@ -44,8 +45,8 @@ func (s *Sentinel) listen() (*sentinel, error) {
 	return &sentinel{s.File, listener}, nil
 }
 
-// run serves one agent at a time. It greets the next agent only after it has removed the file
-// of the previous one.
+// run serves one agent at a time. It greets the next agent only after it has removed the previous
+// agent's file.
 func (s *sentinel) run(ctx context.Context, log *slog.Logger) {
 	defer s.listener.Close()
 	defer context.AfterFunc(ctx, func() { s.listener.Close() })()
@@ -88,7 +89,8 @@ func removeDurably(path string) error {
 // ErrNoSentinel means that the guard was started by a version without sentinels.
 var ErrNoSentinel = errors.New("the guest was started by an earlier version of vmctl")
 
-// Watch connects to a sentinel. The caller may create the file until it closes the connection.
+// ConnectSentinel connects to a guard's sentinel socket. The caller may create the sentinel's file
+// only while the connection is open.
 func Watch(ctx context.Context, socket string) (io.Closer, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if errors.Is(err, fs.ErrNotExist) {

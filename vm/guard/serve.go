@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// receive handles one packet of a peer; epoll reports the socket again if there
-// are more, so one peer cannot keep the others waiting.
+// receive handles one packet from a client. epoll reports the socket again if more are queued, so
+// one client cannot starve the others.
 func (g *loop) receive(p *peer, events uint32) {
 	if events&unix.EPOLLIN == 0 {
 		g.drop(p)
@@ -27,8 +27,8 @@ func (g *loop) receive(p *peer, events uint32) {
 	r, err := decodeRequest(g.in[:n])
 	out := g.out[:0]
 	if err == nil {
-		// Again right before it takes effect: the deadline may have passed since
-		// the loop woke up, and a missed deadline must be enforced first.
+		// The deadline may have passed since the loop woke up, and a missed deadline must be
+		// enforced before the request takes effect.
 		g.enforce(Now())
 		out, err = g.answer(appendOK(out, r.tag), p, &r)
 	}
@@ -43,7 +43,8 @@ func (g *loop) receive(p *peer, events uint32) {
 	}
 }
 
-// drop closes a connection; a pause that it began ends with it.
+// drop closes a connection, aborts its open pause and write-unprotects the memory that it
+// supervised.
 func (g *loop) drop(p *peer) {
 	serial := p.serial
 	p.close()
@@ -56,7 +57,7 @@ func (g *loop) drop(p *peer) {
 	}
 }
 
-// answer carries out one request and appends what follows "ok".
+// handleRequest executes one request and appends the reply fields that follow "ok".
 func (g *loop) answer(out []byte, p *peer, r *request) ([]byte, error) {
 	now := Now()
 	switch r.verb {
@@ -116,7 +117,7 @@ func (g *loop) answer(out []byte, p *peer, r *request) ([]byte, error) {
 			return out, errMalformed
 		}
 		if g.lease.standby {
-			return out, errUnclaimed // a pause can end in a cont
+			return out, errUnclaimed // an aborted pause would resume the standby
 		}
 		return out, g.pause.begin(now, r.args[0], int64(r.args[1]), p.serial)
 	}

@@ -14,14 +14,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// side is everything that may wait: signals, the log, QMP. Its goroutines never
-// touch the loop's state; they leave news and wake the loop through an eventfd.
+// background runs all work that may block: signal handling, logging and QMP. Its goroutines never
+// touch the loop's state. They publish results in atomic fields and wake the loop through an
+// eventfd.
 type side struct {
 	event    int
 	log      *slog.Logger
 	notes    chan note
 	asks     chan struct{}
-	jobs     chan func() // holds the one injection
+	jobs     chan func() // buffers the single userfaultfd injection
 	releases chan release
 	stop     context.CancelFunc
 	closed   sync.WaitGroup
@@ -31,7 +32,7 @@ type side struct {
 	injected  atomic.Pointer[injection]
 }
 
-// sideBound is how long the end of a guard waits for them.
+// backgroundStopTimeout is how long an exiting guard waits for its background goroutines.
 const sideBound = 2 * time.Second
 
 type note struct {
@@ -48,7 +49,7 @@ func newSide(log *slog.Logger) (*side, error) {
 	return &side{event: fd, log: log, notes: make(chan note, 64), asks: make(chan struct{}, 1), jobs: make(chan func(), 1), releases: make(chan release, 1)}, nil
 }
 
-// start runs the goroutines until close.
+// start launches the background goroutines, which run until close.
 func (s *side) start(ctx context.Context, qmpSocket string, watch *sentinel) {
 	inner, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s.stop = cancel
@@ -61,8 +62,8 @@ func (s *side) start(ctx context.Context, qmpSocket string, watch *sentinel) {
 	}
 }
 
-// close waits for the goroutines, but not for ever: one may be stuck in a write to
-// the log, and the process is about to end in any case.
+// close stops the goroutines and waits for them with a timeout. One of them may be stuck writing to
+// the log, and the process is about to exit anyway.
 func (s *side) close() {
 	s.stop()
 	done := make(chan struct{})
@@ -74,10 +75,11 @@ func (s *side) close() {
 	}
 }
 
-// signals turns a request to end (signal or context) into news for the loop.
+// watchSignals turns a termination signal or the cancellation of outer into a terminate event for
+// the loop.
 func (s *side) signals(outer, inner context.Context) {
 	ch := make(chan os.Signal, 4)
-	// SIGHUP is taken and dropped; ignoring it would be inherited by QEMU.
+	// SIGHUP is caught and discarded rather than ignored, because QEMU would inherit SIG_IGN.
 	signal.Notify(ch, syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
 	defer signal.Stop(ch)
 	end := outer.Done()
@@ -97,7 +99,7 @@ func (s *side) signals(outer, inner context.Context) {
 	}
 }
 
-// write empties the queue before it ends.
+// writeLogs writes queued log entries, and drains the queue before it returns.
 func (s *side) write(ctx context.Context) {
 	for {
 		select {
@@ -115,7 +117,8 @@ func (s *side) write(ctx context.Context) {
 	}
 }
 
-// note logs without waiting: with a full queue (a log on a dead disk) it is lost.
+// logAsync queues a log entry without blocking. The entry is dropped if the queue is full, for
+// example because the log's disk hangs.
 func (s *side) note(level slog.Level, message string, value int64) {
 	select {
 	case s.notes <- note{level, message, value}:
@@ -123,7 +126,8 @@ func (s *side) note(level slog.Level, message string, value int64) {
 	}
 }
 
-// askResume never waits: the loop asks again only after it was told of the end.
+// requestResume never blocks, because the loop requests another resume only after the previous one
+// has completed.
 func (s *side) askResume() { s.asks <- struct{}{} }
 
 func (s *side) resumer(ctx context.Context, socket string) {
@@ -141,8 +145,8 @@ func (s *side) resumer(ctx context.Context, socket string) {
 	}
 }
 
-// news is called by the loop. resumed: the `cont` that was asked for has been
-// answered, none is on its way any more.
+// takeEvents returns and clears the pending events. Only the loop calls it. resumed means that the
+// requested `cont` has completed and none is in flight.
 func (s *side) news() (terminate, resumed bool) {
 	var count [8]byte
 	_, _ = unix.Read(s.event, count[:])
@@ -154,8 +158,8 @@ func (s *side) wake() {
 	_, _ = unix.Write(s.event, one[:])
 }
 
-// within runs f, which may hang on a dead disk, and gives up waiting after the
-// bound. The goroutine ends with the process, which is about to end.
+// runWithTimeout runs f, which may hang on a failed disk, and stops waiting after timeout. The
+// goroutine may leak, which is harmless because the process is about to exit.
 func within[T any](bound time.Duration, f func() T) (result T, ok bool) {
 	done := make(chan T, 1)
 	go func() { done <- f() }()

@@ -13,10 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// slim gives back what only the start of the program needed, before what is there is
-// locked for good: garbage, and the pages of the program that initialised the packages
-// of other commands. The code that runs at a deadline is fetched again at once; what
-// else is needed comes back when it is.
+// releaseStartupMemory frees memory that only startup needed, before mlockall pins it: garbage, and
+// the executable's pages that initialized the packages of other commands. The freeze path is
+// faulted back in immediately, and everything else on demand.
 func slim() error {
 	debug.FreeOSMemory()
 	exe, err := os.Readlink("/proc/self/exe")
@@ -32,7 +31,7 @@ func slim() error {
 	for lines := bufio.NewScanner(maps); lines.Scan(); {
 		var from, to uintptr
 		var mode string
-		// Only what can be read again from the file: nothing that can be written.
+		// Drop only read-only mappings of the executable, which can be read from the file again.
 		if _, err := fmt.Sscanf(lines.Text(), "%x-%x %s", &from, &to, &mode); err != nil || mode[:2] != "r-" || !strings.HasSuffix(lines.Text(), " "+exe) {
 			continue
 		}
@@ -44,8 +43,8 @@ func slim() error {
 	return errors.Join(errs...)
 }
 
-// fetch reads the code in that a deadline needs. The linker puts the runtime first,
-// the packages that stand on it behind it, and keeps those of one package together.
+// prefaultFreezeCode faults in the code that runs at a deadline. It relies on the linker's layout:
+// the runtime comes first, the packages that depend on it follow, and each package is contiguous.
 func fetch(text, end uintptr) error {
 	entry := func(f any) uintptr { return reflect.ValueOf(f).Pointer() }
 	const page = 4096

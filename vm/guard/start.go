@@ -12,23 +12,23 @@ import (
 
 const (
 	answerPoll = 2 * time.Millisecond
-	// earlyBound is how long Start waits for QEMU's monitor to appear, only to
-	// report a QEMU that ends at once. The lease must be renewed soon after.
+	// earlyExitTimeout is how long Start waits for QEMU's monitor socket, in order to report a QEMU
+	// that exits immediately. It is short because the lease must be renewed soon afterwards.
 	earlyBound   = 500 * time.Millisecond
 	abandonBound = 2 * time.Second
 )
 
 // Launcher starts `exe guard config` as a process that outlives the caller.
 type Launcher interface {
-	// Launch returns once the process was started. gone is closed when it is known
-	// to have ended; nil if that is not observed.
+	// Launch returns once the process has started. gone is closed when the process exits, and is
+	// nil if the launcher does not track that.
 	Launch(ctx context.Context, exe, config string, l Launch) (gone <-chan struct{}, err error)
 }
 
-// Start writes the configuration, has a guard started, and waits until it answers.
-// exe is the vmctl binary. If QEMU ends at once, or cannot be started, the error
-// carries its own last words; it is an errPastDeadline if the lease ended before.
-// ErrRunning: a guard runs for this guest already; Attach to it.
+// Start writes the configuration, launches a guard and waits until the guard responds. exe is the
+// vmctl binary. If QEMU cannot start or exits immediately, the error includes QEMU's last output.
+// Start fails with errPastDeadline if the lease expired first, and with ErrRunning if the guest
+// already has a guard; use Attach in that case.
 func Start(ctx context.Context, exe string, l Launch, launcher Launcher) (*Client, error) {
 	if l.ID == "" {
 		l.ID = rand.Text()
@@ -49,7 +49,7 @@ func Start(ctx context.Context, exe string, l Launch, launcher Launcher) (*Clien
 	gone, err := launcher.Launch(ctx, exe, l.ConfigPath, l)
 	if err != nil {
 		if r, ok := recordOf(l); ok {
-			err = notStarted(r) // the guard knows better than whoever started it
+			err = notStarted(r) // the exit record is more specific than the launcher's error
 		}
 		return fail(err)
 	}
@@ -63,8 +63,8 @@ func Start(ctx context.Context, exe string, l Launch, launcher Launcher) (*Clien
 	return c, nil
 }
 
-// answers says whether a guard is there, or one that is stopped. One that is just
-// ending may still be connected to, but hangs up.
+// isGuardPresent reports whether a guard, even a stopped one, is listening on the socket. An
+// exiting guard may still accept a connection but then hangs up, so that case is retried.
 func answers(ctx context.Context, l Launch) bool {
 	ctx, cancel := context.WithTimeout(ctx, earlyBound)
 	defer cancel()
@@ -86,7 +86,7 @@ func answers(ctx context.Context, l Launch) bool {
 	}
 }
 
-// await connects as soon as the new guard answers.
+// waitForGuard polls until the new guard responds and returns a client for it.
 func await(ctx context.Context, l Launch, gone <-chan struct{}, output int64) (*Client, error) {
 	for {
 		c, err := dial(ctx, l)
@@ -114,9 +114,9 @@ func await(ctx context.Context, l Launch, gone <-chan struct{}, output int64) (*
 	}
 }
 
-// abandon ends what may have been started: the caller takes the guest for not
-// started and would not renew its lease, which may be Forever. A guard that has not
-// come so far as to read its configuration finds none.
+// abortStart kills whatever a canceled Start has launched. The caller assumes that the guest is not
+// running, but its lease may be Forever. abortStart also removes the configuration file, so a guard
+// that has not read it yet cannot start.
 func abandon(ctx context.Context, l Launch) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonBound)
 	defer cancel()
@@ -142,8 +142,8 @@ func abandon(ctx context.Context, l Launch) {
 	}
 }
 
-// settle identifies the guard and gives QEMU a moment to fail early. It takes over
-// c: on an error it is closed.
+// verifyStart identifies the guard and briefly waits for an early QEMU failure. It closes c on
+// error.
 func settle(ctx context.Context, c *Client, l Launch) (*Client, error) {
 	s, err := c.identify(ctx)
 	if err == nil && s.LaunchID != l.ID {
@@ -173,7 +173,7 @@ func settle(ctx context.Context, c *Client, l Launch) (*Client, error) {
 	return c, nil
 }
 
-// recordOf finds the exit record of this launch, not one left by an earlier one.
+// launchExitRecord returns the exit record of this launch and ignores records of earlier launches.
 func recordOf(l Launch) (*ExitRecord, bool) {
 	r, err := readExitRecord(l.ExitPath)
 	if err != nil || r.LaunchID != l.ID {
@@ -199,10 +199,10 @@ func lastWords(path string, from int64) string {
 	return "its log " + path + " says nothing"
 }
 
-// Attach connects to a running guard, as an agent does after a restart, and makes
-// sure that its QEMU is the process the guard means. ErrGone (a *GoneError, with
-// the exit record if there is one): there is nothing to adopt any more. ErrNoGuard:
-// none was ever started with this configuration file.
+// Attach connects to a running guard, for example after an agent restart, and verifies the identity
+// of its QEMU process. It fails with a *GoneError (ErrGone), including the exit record if there is
+// one, when the guest has exited. It fails with ErrNoGuard if the configuration file does not
+// exist.
 func Attach(ctx context.Context, configPath string) (*Client, error) {
 	l, err := readLaunch(configPath)
 	if errors.Is(err, os.ErrNotExist) {

@@ -36,7 +36,7 @@ func TestStartFailures(t *testing.T) {
 			b := newBench(t)
 			c.change(&b.launch)
 			client, err := Start(t.Context(), os.Args[0], b.launch, &b.launcher)
-			if err == nil { // it may take QEMU longer to fail than Start waits for it
+			if err == nil { // QEMU may fail only after Start has stopped waiting
 				b.client, b.clients = client, []*Client{client}
 				r := b.untilDone()
 				err = &GoneError{Record: &r}
@@ -54,7 +54,7 @@ func TestStartFailures(t *testing.T) {
 	}
 }
 
-// Two guards for one guest would be two running copies.
+// A second guard is refused, because it would run a second copy of the guest.
 func TestSecondGuardIsRefused(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)
@@ -82,7 +82,7 @@ func TestStartAgainAfterEnd(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)
 	first := b.status()
-	// Killed: socket, lock file and QMP socket stay behind.
+	// SIGKILL leaves the socket, the lock file and the QMP socket behind.
 	_ = syscall.Kill(first.GuardPID, syscall.SIGKILL)
 	b.untilDone()
 	b.start()
@@ -131,7 +131,7 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 	if err := b.client.BeginPause(ctx, 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
 		t.Errorf("pause before the claim: %v", err)
 	}
-	for { // as lapse does
+	for { // retry like expireIn
 		deadline := soon(200 * time.Millisecond)
 		if err := b.client.Claim(ctx, 9, deadline); err == nil {
 			break
@@ -152,7 +152,7 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 	b.untilTicks()
 }
 
-// impostor answers every status request with s.
+// startFakeGuard replies to every status request with s, and returns the configuration path.
 func impostor(t *testing.T, s Status) (config string) {
 	b := newBench(t)
 	l := withID(b.launch)
@@ -220,11 +220,11 @@ func TestAttachRefusesAnotherProcess(t *testing.T) {
 	}
 }
 
-// A start that was given up leaves no guest behind that nobody would look after.
+// A canceled Start leaves no unmanaged guest running.
 func TestAbandonedStart(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	b.launch.QMPSocket += ".never" // Start waits for it, as for a slow QEMU
+	b.launch.QMPSocket += ".never" // Start waits for this socket, as it would for a slow QEMU
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
 		for b.board.ticks() == 0 {

@@ -67,8 +67,8 @@ func TestClaim(t *testing.T) {
 	}
 }
 
-// Whatever the order of events: once a `cont` was asked for, the pause it was for
-// is answered as ended, and none begins until it is done.
+// Once a `cont` has been requested, its pause is reported as aborted, and no new pause begins until
+// the `cont` completes.
 func TestPauses(t *testing.T) {
 	p := newPauses()
 	must := func(what string, ok bool) {
@@ -111,8 +111,8 @@ func TestPauses(t *testing.T) {
 	must("remembered", ended && err == nil)
 }
 
-// A pause that was dropped after its bound is ended once, but the guest is looked
-// at again: its owner may have stopped it late.
+// A pause that times out and is then dropped is recorded as aborted once. The guest is still
+// checked again, because the owner may have stopped it late.
 func TestLateOwnerDies(t *testing.T) {
 	p := newPauses()
 	if p.begin(0, 1, 10, 1) != nil || !p.expire(10) || !p.drop(1) || p.count != 1 {

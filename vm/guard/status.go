@@ -6,31 +6,31 @@ import (
 	"strings"
 )
 
-// Status is what a guard says of itself and its guest. Times are CLOCK_BOOTTIME ns.
+// Status is the state of a guard and its guest. Times are CLOCK_BOOTTIME nanoseconds.
 type Status struct {
 	GuardPID  int
-	PID       int    // of QEMU
-	StartTime uint64 // of QEMU: field 22 of /proc/PID/stat, clock ticks since boot
-	UUID      string // of the guest
-	LaunchID  string // of the Launch this guard was started with
+	PID       int    // QEMU's process ID
+	StartTime uint64 // QEMU's start time in clock ticks since boot (/proc/PID/stat field 22)
+	UUID      string // the guest's UUID
+	LaunchID  string // Launch.ID of this guard
 
 	Epoch    uint64
 	Deadline int64
-	Standby  bool // waits for Claim
+	Standby  bool // the guard is waiting for Claim
 
-	Frozen   bool   // the lease is expired, the stop has been sent to every thread
-	Stopped  bool   // frozen, and the kernel confirms that no thread runs any more
-	Freezes  uint64 // how often the deadline was missed
-	FreezeNS int64  // last freeze: from the deadline until the stop was sent to every thread
-	Ending   bool   // QEMU is being ended
+	Frozen   bool   // the lease has expired and every thread was sent SIGSTOP
+	Stopped  bool   // frozen, and the kernel confirms that all threads have stopped
+	Freezes  uint64 // number of missed deadlines
+	FreezeNS int64  // latency of the last freeze, from the deadline to the last SIGSTOP
+	Ending   bool   // QEMU is being terminated
 
-	Pause      uint64 // open checkpoint pause, 0: none
-	PauseEnded bool   // the open pause was ended by the guard
-	LastPause  uint64 // highest pause id used so far; the next must be higher
-	Resuming   bool   // a `cont` of the guard may be on its way
+	Pause      uint64 // ID of the open checkpoint pause, or 0
+	PauseEnded bool   // the guard aborted the open pause
+	LastPause  uint64 // highest pause ID so far; the next must be higher
+	Resuming   bool   // a `cont` from the guard may be in flight
 
-	MemoryLocked bool // mlockall worked: the guard cannot be held up by swap
-	RealTime     bool // SCHED_FIFO was granted: other load cannot hold it up
+	MemoryLocked bool // mlockall succeeded, so swapping cannot delay the guard
+	RealTime     bool // SCHED_FIFO was granted, so CPU load cannot delay the guard
 }
 
 func (s *Status) append(b []byte) []byte {
@@ -70,7 +70,7 @@ func (s *Status) append(b []byte) []byte {
 	return b
 }
 
-// decodeStatus reads KEY=VALUE words. Keys of later versions are skipped.
+// decodeStatus parses KEY=VALUE fields. It ignores unknown keys, which newer guards may send.
 func decodeStatus(words []string) (Status, error) {
 	var s Status
 	for _, w := range words {

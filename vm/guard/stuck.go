@@ -12,9 +12,9 @@ import (
 	"strings"
 )
 
-// EndStuck ends a guard that does not answer, and its QEMU, which it could not
-// freeze at the end of the lease either. It returns when both are gone, or with
-// an error. ErrNoGuard and ErrGone are those of Attach.
+// KillUnresponsive kills an unresponsive guard together with its QEMU, which such a guard could not
+// freeze when the lease expires. On success both processes have exited. ErrNoGuard and ErrGone mean
+// the same as for Attach.
 func EndStuck(ctx context.Context, configPath string) error {
 	l, err := readLaunch(configPath)
 	if errors.Is(err, os.ErrNotExist) {
@@ -29,7 +29,8 @@ func EndStuck(ctx context.Context, configPath string) error {
 	return nil
 }
 
-// Silent says what to do about the guard of a QEMU that does not answer.
+// UnresponsiveHint returns a message for the user about the unresponsive guard of the QEMU with
+// this pid.
 func Silent(qemu int) string {
 	const text = "its guard does not answer"
 	if pid := parentOf(fmt.Sprintf("/proc/%d/stat", qemu)); pid > 1 {
@@ -48,7 +49,7 @@ func endStuck(ctx context.Context, l Launch) error {
 		return err
 	}
 	defer conn.Close()
-	cred, err := peerCred(conn.(*net.UnixConn)) // of the process that listens
+	cred, err := peerCred(conn.(*net.UnixConn)) // identifies the listening process
 	if err != nil {
 		return err
 	}
@@ -58,7 +59,8 @@ func endStuck(ctx context.Context, l Launch) error {
 		return &GoneError{Detail: err.Error()}
 	}
 	defer guard.close()
-	// After the pidfd is open, so that it is of the process this is said of.
+	// Read the command line after opening the pidfd, so that the check applies to the process that
+	// will be killed.
 	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if err != nil || !bytes.Contains(line, []byte("guard\x00"+l.ConfigPath+"\x00")) {
 		return fmt.Errorf("socket %s belongs to process %d, which is no guard of it: remove it by hand", l.Socket, pid)
@@ -83,7 +85,7 @@ func endStuck(ctx context.Context, l Launch) error {
 	return nil
 }
 
-// waitFor waits for a process's end, or ctx's.
+// waitProcess waits until the process exits or ctx is canceled.
 func waitFor(ctx context.Context, p *process) error {
 	stop := context.AfterFunc(ctx, p.close)
 	defer stop()
@@ -93,7 +95,7 @@ func waitFor(ctx context.Context, p *process) error {
 	return nil
 }
 
-// childrenOf opens the children of a process.
+// openChildren opens a pidfd for each child of parent.
 func childrenOf(parent int) (list []*process, err error) {
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
 	if err != nil {
@@ -106,9 +108,9 @@ func childrenOf(parent int) (list []*process, err error) {
 		}
 		p, err := openProcess(pid)
 		if err != nil {
-			continue // it has ended
+			continue // the process has exited
 		}
-		if parentOf(path) != parent { // another process by now
+		if parentOf(path) != parent { // the pid was reused
 			p.close()
 			continue
 		}
@@ -117,7 +119,8 @@ func childrenOf(parent int) (list []*process, err error) {
 	return list, nil
 }
 
-// parentOf reads the parent's pid, 0 if the process has ended.
+// parentPID reads the parent's pid from a /proc/PID/stat file. It returns 0 if the process has
+// exited.
 func parentOf(stat string) int {
 	data, err := os.ReadFile(stat)
 	if err != nil {

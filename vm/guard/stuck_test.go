@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// TestEndStuck ends a guard that is stopped and would never freeze its QEMU.
+// KillUnresponsive kills a stopped guard, which could never freeze its QEMU, along with that QEMU.
 func TestEndStuck(t *testing.T) {
 	t.Parallel()
 	b := startBench(t)

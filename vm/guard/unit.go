@@ -15,31 +15,32 @@ import (
 )
 
 const (
-	startBound = 30 * time.Second // from the start of the guard to that of QEMU
-	stopMargin = 15 * time.Second // what the guard takes on top of QEMU's stop timeout
-	// An ended unit of the same guest may be remembered for a moment.
+	startBound = 30 * time.Second // from the guard's start until QEMU is spawned
+	stopMargin = 15 * time.Second // added to QEMU's stop timeout for the guard's own exit
+	// systemd may take a moment to unload the guest's previous unit.
 	unloadBound = 5 * time.Second
 	unloadPoll  = 50 * time.Millisecond
 )
 
-// manager is the part of a systemd connection that is used.
+// systemdConn is the subset of the systemd D-Bus API that UnitLauncher uses.
 type manager interface {
 	StartTransientUnitContext(ctx context.Context, name, mode string, properties []dbus.Property, result chan<- string) (int, error)
 	StopUnitContext(ctx context.Context, name, mode string, result chan<- string) (int, error)
 	Close()
 }
 
-// UnitLauncher implements guard.Launcher. Its zero value is not usable: see Detect.
+// UnitLauncher is a Launcher that starts guards as transient systemd units. The zero value is not
+// usable; see DetectLauncher.
 type UnitLauncher struct {
 	dial func(context.Context) (manager, error)
 }
 
 func connect(ctx context.Context) (manager, error) { return dbus.NewWithContext(ctx) }
 
-// detect returns a Launcher if systemd runs this host and answers on D-Bus, and
-// otherwise an error that says why not: use guard.Session then.
+// newUnitLauncher returns a UnitLauncher if systemd is the host's init and responds on D-Bus.
+// Otherwise the error gives the reason, and the caller should use a SessionLauncher.
 func detect(ctx context.Context) (*UnitLauncher, error) {
-	// What sd_booted(3) looks at.
+	// This is the check that sd_booted(3) makes.
 	if info, err := os.Lstat("/run/systemd/system"); err != nil || !info.IsDir() {
 		return nil, errors.New("systemd is not this host's init")
 	}
@@ -51,13 +52,14 @@ func detect(ctx context.Context) (*UnitLauncher, error) {
 	return &UnitLauncher{dial: connect}, nil
 }
 
-// name is the unit of a guest: vmctl-guest-<first 8 of its uuid>.service.
+// unitName returns the name of a guest's unit: vmctl-guest-<first 8 characters of the
+// UUID>.service.
 func name(uuid string) string {
 	return "vmctl-guest-" + uuid[:min(8, len(uuid))] + ".service"
 }
 
-// Launch implements guard.Launcher: it returns when QEMU was started. The channel
-// is nil, since systemd reports a failed start by itself.
+// Launch implements Launcher and returns once QEMU has been spawned. The returned channel is nil,
+// because systemd itself reports a failed start.
 func (l *UnitLauncher) Launch(ctx context.Context, exe, config string, launch Launch) (<-chan struct{}, error) {
 	name := name(launch.Guest.UUID)
 	m, err := l.dial(ctx)
@@ -76,7 +78,7 @@ func (l *UnitLauncher) Launch(ctx context.Context, exe, config string, launch La
 		}
 		return nil, nil
 	case <-ctx.Done():
-		// Nobody would renew the lease of a guest that comes up later.
+		// Stop the unit: nobody would renew the lease of a guest that starts later.
 		stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), unloadBound)
 		defer cancel()
 		_, stopErr := m.StopUnitContext(stop, name, "replace", nil)
@@ -84,12 +86,12 @@ func (l *UnitLauncher) Launch(ctx context.Context, exe, config string, launch La
 	}
 }
 
-// oomPreference is the only property that a guest can do without: systemd knows it from 248 on,
-// and starts no unit with one that it does not know.
+// oomPreference is the only optional unit property. It requires systemd 248, and older versions
+// reject a unit with an unknown property.
 const oomPreference = "ManagedOOMPreference"
 
-// submit hands the unit to systemd, again if an ended one of that name is still known, and
-// without what an old systemd does not know.
+// startUnit asks systemd to start the unit. It retries while a previous unit of that name is still
+// loaded, and drops oomPreference if systemd rejects it.
 func submit(ctx context.Context, m manager, name string, p []dbus.Property, result chan<- string) error {
 	for end := time.Now().Add(unloadBound); ; {
 		_, err := m.StartTransientUnitContext(ctx, name, "fail", p, result)
@@ -121,25 +123,27 @@ func properties(exe, config string, l *Launch) []dbus.Property {
 		dbus.PropDescription("vmctl guest " + l.Guest.Name),
 		dbus.PropExecStart([]string{exe, "guard", config}, false),
 		dbus.PropType("notify"),
-		// What starts before is stopped after: at shutdown of the host the agent has
-		// its turn before guests are ended.
+		// Units stop in reverse start order, so at host shutdown the agent stops before the guests
+		// are terminated.
 		dbus.PropBefore("vmctl.service"),
 		set("NotifyAccess", "main"),
-		set("KillMode", "mixed"), // SIGTERM to the guard alone
+		set("KillMode", "mixed"), // send SIGTERM only to the guard
 		set("Delegate", false),
 		set("TimeoutStartUSec", micros(startBound)),
 		set("TimeoutStopUSec", micros(l.StopBound()+stopMargin)),
-		// A QEMU killed for lack of memory is the guard's to report.
+		// The guard must survive an OOM kill of QEMU in order to report it.
 		set("OOMPolicy", "continue"),
-		// As the agent has it.
+		// Exempt the unit from systemd-oomd, like the agent's unit.
 		set(oomPreference, "omit"),
-		// A guest is no part of any target: it ends with the host.
+		// A guest belongs to no target and must survive `systemctl isolate`.
 		set("IgnoreOnIsolate", true),
 		set("TasksMax", uint64(math.MaxUint64)),
 		set("LimitMEMLOCK", uint64(math.MaxUint64)),
-		// No property names a file of the guest: SELinux may deny systemd the state directory.
-		// The guard opens the log itself, and only what it prints before goes to the journal.
-		// Forget the unit when it has ended, also after a failure.
+		// No property refers to a file of the guest, because SELinux may deny systemd access to the
+		// state directory. The guard opens the log itself, and only earlier output goes to the
+		// journal.
+		//
+		// Unload the unit when it stops, even after a failure.
 		set("CollectMode", "inactive-or-failed"),
 	}
 }

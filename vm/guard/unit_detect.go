@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// detectBound is what a start of the agent may lose to a bus that does not answer.
+// detectTimeout limits how long an unresponsive D-Bus can delay the agent's start.
 const detectBound = 2 * time.Second
 
-// DetectLauncher is the launcher for this host: a Launcher if systemd runs it,
-// answers and would obey this user, else a guard.Session.
+// DetectLauncher returns a UnitLauncher if the host runs systemd, systemd responds and the caller
+// is root. Otherwise it returns a SessionLauncher.
 func DetectLauncher(ctx context.Context) Launcher {
 	ctx, cancel := context.WithTimeout(ctx, detectBound)
 	defer cancel()

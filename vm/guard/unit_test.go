@@ -14,10 +14,10 @@ import (
 	godbus "github.com/godbus/dbus/v5"
 )
 
-// fakeManager is systemd as far as Launch sees it.
+// fakeSystemd is a fake systemdConn.
 type fakeManager struct {
-	answers []error // to StartTransientUnit, one after the other; nil starts a job
-	result  string  // of the job; empty: it never ends
+	answers []error // successive results of StartTransientUnit; nil starts a job
+	result  string  // the job's result; if empty, the job never finishes
 	calls   []string
 	closed  bool
 	unit    []dbus.Property
@@ -54,7 +54,7 @@ func TestLaunch(t *testing.T) {
 		answers []error
 		result  string
 		calls   []string
-		says    string // of the error; empty: none
+		says    string // expected substring of the error; empty for success
 	}{
 		{"started", []error{nil}, "done", []string{start}, ""},
 		{"guard failed", []error{nil}, "failed", []string{start}, "/log/qemu.log"},
@@ -84,13 +84,13 @@ func TestLaunch(t *testing.T) {
 	}
 }
 
-// TestOldSystemd: one that does not know a property starts the guest without it, and any other
-// refusal stands.
+// If an old systemd rejects ManagedOOMPreference, the unit starts without it. Any other rejection
+// is an error.
 func TestOldSystemd(t *testing.T) {
 	refuse := func(name string) error {
 		return godbus.Error{Name: "org.freedesktop.DBus.Error.PropertyReadOnly", Body: []any{"Cannot set property " + name + ", or unknown property."}}
 	}
-	// What it has begun to make of the refused unit is there for a moment.
+	// The rejected unit stays loaded for a moment.
 	exists := godbus.Error{Name: "org.freedesktop.systemd1.UnitExists"}
 	f := &fakeManager{answers: []error{refuse("ManagedOOMPreference"), exists, nil}, result: "done"}
 	l := &UnitLauncher{dial: func(context.Context) (manager, error) { return f, nil }}

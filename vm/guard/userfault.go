@@ -14,29 +14,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// uffdModes are the modes by their number on the wire.
+// uffdModes lists the modes, indexed by their number on the wire.
 var uffdModes = [...]uffd.Mode{uffd.Async, uffd.Sync}
 
-// errDeferred says that a request is answered later.
+// errDeferred means that the reply to a request will be sent later.
 var errDeferred = errors.New("the answer is deferred")
 
-// userfault is QEMU's userfaultfd, which the guard keeps for every agent. The loop owns it.
+// userfault holds QEMU's userfaultfd, which the guard keeps open across agent restarts. Only the
+// loop accesses it.
 type userfault struct {
-	fd   int // -1: there is none
+	fd   int // -1 if there is none
 	mode uint64
 
-	requested   bool   // there is one injection in QEMU's life
-	tag, serial uint64 // of the request that waits for it
+	requested   bool   // injection is attempted only once per QEMU
+	tag, serial uint64 // identify the request that awaits the injection
 
-	supervised uffd.Range // in Sync mode: writes to it wait for an agent
-	agent      uint64     // serial of that agent's connection
-	stalled    int64      // when that agent counts as stalled; Forever: never
+	supervised uffd.Range // in Sync mode, writes to this range block on the agent
+	agent      uint64     // serial of the supervising agent's connection
+	stalled    int64      // when the agent is considered stalled, or Forever
 }
 
-// injection is the outcome of uffd.Inject.
+// injection is the result of uffd.Inject.
 type injection struct{ fd int }
 
-// createUserfault starts the injection, which waits for QEMU and so cannot run in the loop.
+// createUserfault starts the injection in the background, because it blocks on QEMU.
 func (g *loop) createUserfault(p *peer, r *request) error {
 	if r.args[0] >= uint64(len(uffdModes)) || g.userfault.requested {
 		return errMalformed
@@ -54,7 +55,7 @@ func (g *loop) createUserfault(p *peer, r *request) error {
 	return errDeferred
 }
 
-// userfaultCreated answers the request that has waited.
+// userfaultCreated stores the descriptor and sends the deferred reply.
 func (g *loop) userfaultCreated(fd int) {
 	u := &g.userfault
 	out := appendOK(g.out[:0], u.tag)
@@ -68,12 +69,13 @@ func (g *loop) userfaultCreated(fd int) {
 	}
 }
 
-// stallBound is how long the agent that handles write faults may be silent. A guest without a lease
-// is never frozen, so nothing else would notice.
+// agentStallTimeout is how long the agent that handles write faults may go without a heartbeat. A
+// guest without a lease is never frozen, so nothing else would detect a stalled agent.
 const stallBound = 3 * uffd.Heartbeat
 
-// releaseMemory lets the threads go that wait for an agent's fault handler. A thread that waits
-// inside KVM cannot be frozen, and a guest must not hang because its agent has died.
+// unprotectMemory write-unprotects the supervised range, which wakes the threads blocked on the
+// agent's fault handler. A thread blocked inside KVM cannot be frozen, and a guest must not hang
+// because its agent died.
 func (g *loop) releaseMemory() {
 	u := &g.userfault
 	if u.stalled = Forever; u.supervised.Length == 0 {
@@ -81,7 +83,7 @@ func (g *loop) releaseMemory() {
 	}
 	select {
 	case g.side.releases <- release{u.fd, u.supervised}:
-	default: // one is queued already
+	default: // a request is already queued
 	}
 }
 
@@ -90,7 +92,7 @@ type release struct {
 	memory uffd.Range
 }
 
-// userfaults does what may block on QEMU's address space.
+// runUserfaultWorker runs the operations that may block on QEMU's address space.
 func (s *side) userfaults(ctx context.Context) {
 	for {
 		select {
@@ -106,8 +108,8 @@ func (s *side) userfaults(ctx context.Context) {
 	}
 }
 
-// CreateUserfault has the guard create QEMU's userfaultfd, once. Call it before the guest first
-// runs: for uffd.Sync QEMU holds a privilege meanwhile.
+// CreateUserfault asks the guard to create QEMU's userfaultfd, which is possible only once. Call it
+// before the guest first runs, because for uffd.Sync QEMU holds an extra privilege during the call.
 func (c *Client) CreateUserfault(ctx context.Context, mode uffd.Mode) error {
 	_, err := c.call(ctx, verbUffdCreate, uint64(slices.Index(uffdModes[:], mode)))
 	return err
@@ -138,7 +140,7 @@ func (c *Client) Userfault(ctx context.Context) (*os.File, uffd.Mode, error) {
 	return os.NewFile(uintptr(fd), "userfaultfd"), uffdModes[mode], nil
 }
 
-// duplicate copies one of the guard's descriptors.
+// dupGuardFD duplicates one of the guard's descriptors into this process.
 func (c *Client) duplicate(theirs int) (int, error) {
 	guard, err := peerCred(c.conn)
 	if err != nil {
@@ -153,9 +155,9 @@ func (c *Client) duplicate(theirs int) (int, error) {
 	return fd, os.NewSyscallError("pidfd_getfd", err)
 }
 
-// Supervise names the memory whose write faults this client handles. The guard ends its write
-// protection when it freezes the guest or ends a pause, when this connection ends, and when the
-// call is not repeated every uffd.Heartbeat. An empty range withdraws it.
+// Supervise registers the memory range whose write faults this client handles. The guard
+// write-unprotects the range when it freezes the guest, aborts a pause or loses this connection,
+// and when the call is not repeated every uffd.Heartbeat. An empty range cancels the registration.
 func (c *Client) Supervise(ctx context.Context, memory uffd.Range) error {
 	_, err := c.call(ctx, verbUffdSupervise, memory.Start, memory.Length)
 	return err

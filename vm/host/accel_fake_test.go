@@ -17,8 +17,7 @@ import (
 	"time"
 )
 
-// TestMain lets the test binary play QEMU: an environment variable says what it
-// writes and how it ends.
+// TestMain lets the test binary act as QEMU. Environment variables set its output and how it exits.
 func TestMain(m *testing.M) {
 	if os.Getenv("ACCEL_TEST_QEMU") != "" {
 		os.Exit(fakeQEMU())
@@ -48,7 +47,7 @@ func fakeQEMU() int {
 		for {
 			_ = end
 		}
-	case "child": // which holds the pipes
+	case "child": // the child keeps the pipes open
 		cmd := exec.Command("sleep", "3600")
 		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -92,9 +91,9 @@ func TestVerdict(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			pids := filepath.Join(t.TempDir(), "pids")
-			bound := 1500 * time.Millisecond // a fake needs 20 ms
+			bound := 1500 * time.Millisecond // the fake needs 20 ms
 			if test.accel == KVM || slices.Contains([]string{"0", "1"}, test.end) || test.errors != "" {
-				bound = patience // it must end by itself
+				bound = patience // the probe must end before the timeout
 			}
 			started := time.Now()
 			r, err := prove(t.Context(), trial{
@@ -110,7 +109,7 @@ func TestVerdict(t *testing.T) {
 			if r.Accel != test.accel || r.Reason == "" {
 				t.Errorf("got %+v, want %s", r, test.accel)
 			}
-			// Whether a fake got its part of a CPU is the machine's affair.
+			// The CPU time that a spinning fake gets depends on the machine's load.
 			if r.Pending != test.pending && test.end != "spin" {
 				t.Errorf("pending is %v: %+v", r.Pending, r)
 			}
@@ -130,8 +129,8 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-// A host that has other work may give a trial no time to end: that is no answer. Nor
-// is there one to wait for where the CPU cannot do it.
+// A probe that times out with little CPU time is pending, unless the CPU lacks hardware
+// virtualization.
 func TestBusyHostIsNoAnswer(t *testing.T) {
 	t.Parallel()
 	for _, hardware := range []bool{true, false} {
@@ -166,7 +165,7 @@ func TestCanceledTrialIsAnError(t *testing.T) {
 	pids := filepath.Join(t.TempDir(), "pids")
 	env := []string{"ACCEL_TEST_QEMU=hang", "ACCEL_TEST_PIDS=" + pids}
 	ctx, cancel := context.WithCancel(t.Context())
-	go func() { // once it runs
+	go func() { // cancel once the fake is running
 		for ctx.Err() == nil {
 			if _, err := os.Stat(pids); err == nil {
 				cancel()

@@ -7,9 +7,10 @@ import (
 	"time"
 )
 
-// Finder knows which accelerator works here, and asks KVM until it has answered.
+// AccelDetector tracks which accelerator works on this host. It probes KVM repeatedly until the
+// result is conclusive.
 type Finder struct {
-	path    string // keeps the answer; that it cannot be read or written only costs trials
+	path    string // cache file; if it is unusable, KVM is just probed again
 	subject subject
 	prove   func(context.Context, time.Duration) (Result, error)
 	log     *slog.Logger
@@ -17,21 +18,22 @@ type Finder struct {
 	mu       sync.Mutex
 	result   Result
 	settled  sync.Once
-	answered chan struct{} // closed when waiting for an answer makes no sense any longer
-	wanted   chan struct{} // somebody waits: no pause between trials
+	answered chan struct{} // closed when further waiting for a result is pointless
+	wanted   chan struct{} // a caller is waiting, so skip the backoff
 }
 
-// Find asks KVM, unless its answer is kept in the file path: that holds until the host
-// boots again or its kernel, KVM modules, QEMU or firmware change. It takes three
-// seconds at most. If there is no answer by then, the result is pending until Run
-// has one. The error is that of ctx, or that QEMU could not be started.
+// DetectAccel returns a detector with an initial result, taken from the cache file at path or from
+// a probe of at most three seconds. The cache is valid until the host reboots or its kernel, KVM
+// modules, QEMU or firmware change. An inconclusive result stays pending until Run resolves it.
+// DetectAccel fails only if ctx ends or QEMU cannot be started.
 func Find(ctx context.Context, path, qemu, firmware string, log *slog.Logger) (*Finder, error) {
 	return find(ctx, path, identify(ctx, qemu, firmware), deviceFault("/dev/kvm") == "", log, func(ctx context.Context, bound time.Duration) (Result, error) {
 		return Prove(ctx, qemu, firmware, bound)
 	})
 }
 
-// find is Find for a device that opens, or not.
+// detectAccel implements DetectAccel. The cache is used only if deviceOK reports that /dev/kvm is
+// usable.
 func find(ctx context.Context, path string, s subject, opens bool, log *slog.Logger, prove func(context.Context, time.Duration) (Result, error)) (*Finder, error) {
 	f := &Finder{path: path, subject: s, prove: prove, log: log, answered: make(chan struct{}), wanted: make(chan struct{}, 1)}
 	if r, ok := recall(path, s); ok && opens {
@@ -68,16 +70,16 @@ func (f *Finder) learn(r Result, bound time.Duration) {
 	}
 }
 
-// Now is what is known.
+// Current returns the latest result without blocking.
 func (f *Finder) Now() Result {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.result
 }
 
-// Wait is Now, but waits for an answer if there is none yet, for a bound at most: not
-// where the longest trial had none either. It needs Run. What may have passed is looked at
-// again.
+// Wait returns the latest result, after waiting up to timeout for a pending result to be resolved.
+// Run must be running for that. Wait does not block once even the longest probe was inconclusive.
+// After a transient failure, Wait first probes KVM again.
 func (f *Finder) Wait(ctx context.Context, bound time.Duration) Result {
 	if f.Now().Passing {
 		if err := f.try(ctx, quick); err != nil && ctx.Err() == nil {
@@ -98,9 +100,9 @@ func (f *Finder) Wait(ctx context.Context, bound time.Duration) Result {
 	return f.Now()
 }
 
-// Run tries KVM for longer and longer until it has answered. Between trials it rests
-// as long as the last took at most, later for minutes, unless somebody waits. Where
-// something else kept KVM from running a guest it looks whether that has passed.
+// Run probes KVM until the result is neither pending nor transient, or ctx ends. The probe timeout
+// grows while the result is pending. The backoff between probes grows to ten minutes and is skipped
+// when a caller of Wait is waiting.
 func (f *Finder) Run(ctx context.Context) {
 	const most = 10 * time.Minute
 	bound, rest := quick, quick

@@ -8,21 +8,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// guestImage is guest/guest.S, assembled.
+// guestImage is the test guest, assembled from guest/guest.S.
 //
 //go:embed guest/guest.bin
 var guestImage []byte
 
-// What the guest writes.
+// Bytes that the test guest writes to its serial port.
 const (
-	stageRun  = '.' // once for each chunk of plain instructions
+	stageRun  = '.' // written once per chunk of plain instructions
 	stageEnd  = 'O' // followed by K and a newline
 	wrongMark = '!'
 
 	chunkInstructions = 4_000_000
 )
 
-// stages in their order; what the guest does after it wrote the letter.
+// stages lists the guest's progress markers in order, each with the activity that follows it.
 var stages = []struct {
 	letter byte
 	doing  string
@@ -39,15 +39,15 @@ var stages = []struct {
 	{'S', "starting a second CPU"},
 }
 
-// progress is what was read from the guest so far.
+// guestProgress is the state parsed from the test guest's output so far.
 type progress struct {
-	stage  byte // 0: nothing yet
-	chunks int  // of plain instructions
+	stage  byte // last marker, or 0 before the first
+	chunks int  // completed chunks of plain instructions
 	wrong  bool
 	ended  bool
 }
 
-// take counts one byte in, and reports whether nothing more is to be expected.
+// consume processes one output byte and reports whether the guest has finished or failed.
 func (p *progress) take(b byte) bool {
 	switch b {
 	case wrongMark:
@@ -81,7 +81,7 @@ func (p *progress) doing() string {
 	return "running the firmware"
 }
 
-// guestFile is the image as a file without a name, which nobody has to remove.
+// guestFile returns the image as a memfd, which needs no cleanup on disk.
 func guestFile(image []byte) (*os.File, error) {
 	fd, err := unix.MemfdCreate("accel-guest", unix.MFD_CLOEXEC)
 	if err != nil {

@@ -19,8 +19,7 @@ func tcg() trial {
 	return trial{qemu: realQEMU, firmware: realFirmware, accel: TCG, cpu: "max", cpus: 2, bound: patience}
 }
 
-// The guest itself is right: it comes to its end on QEMU's own translator. So it
-// is KVM's fault where it does not.
+// The test guest finishes under TCG, so a failure under KVM is KVM's fault.
 func TestGuestEndsUnderTCG(t *testing.T) {
 	t.Parallel()
 	o, err := tcg().run(t.Context(), guestImage)
@@ -33,7 +32,7 @@ func TestGuestEndsUnderTCG(t *testing.T) {
 	t.Logf("64 chunks in %v, CPU time in all %v", o.chunked, o.cpuTime)
 }
 
-// Each of these machines lacks one thing the guest is there to find out.
+// The test guest detects each missing machine feature at the expected stage.
 func TestGuestFindsFault(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -62,7 +61,7 @@ func TestGuestFindsFault(t *testing.T) {
 	}
 }
 
-// The bytes in the binary are those of the listing.
+// The embedded binary matches the assembly source.
 func TestGuestMatchesSource(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

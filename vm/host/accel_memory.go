@@ -16,21 +16,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// subject is everything that a verdict is about.
+// accelCacheKey holds everything that a cached KVM probe result depends on.
 type subject struct {
 	BootID   string   `json:"boot_id"`
 	Kernel   string   `json:"kernel"`
 	Modules  []string `json:"modules"`
-	QEMU     string   `json:"qemu"`     // path and what it says of its version
-	Firmware string   `json:"firmware"` // path, size and time
+	QEMU     string   `json:"qemu"`     // path and version string
+	Firmware string   `json:"firmware"` // path, size and modification time
 	Guest    string   `json:"guest"`    // hash of the test guest
-	Rule     int      `json:"rule"`     // how it was judged
+	Rule     int      `json:"rule"`     // probeRuleVersion at the time of the probe
 }
 
-// rule changes when the same trial would be judged otherwise.
+// probeRuleVersion must be increased whenever the same probe outcome would be judged differently.
 const rule = 2
 
-// memory is the content of the file.
+// accelCacheEntry is the content of the cache file.
 type memory struct {
 	Subject subject `json:"subject"`
 	Result
@@ -76,8 +76,8 @@ func recall(path string, s subject) (Result, bool) {
 	return m.Result, true
 }
 
-// remember replaces the file in one step. Power cuts need no care: another boot
-// asks anew.
+// writeAccelCache atomically replaces the cache file. It needs no fsync, because a reboot
+// invalidates the cache.
 func remember(path string, m memory) error {
 	data, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {

@@ -12,39 +12,38 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Values of Result.Accel, as QEMU spells them.
+// Accelerator names, as used by QEMU and in AccelResult.Accel.
 const (
 	KVM = "kvm"
 	TCG = "tcg"
 )
 
-// Where KVM works a trial takes 0.3 s.
+// Probe time limits. With a working KVM, a probe takes 0.3 s.
 const (
-	quick = 3 * time.Second // what a start of the agent may wait
+	quick = 3 * time.Second // the most that a probe may delay the agent's start
 	long  = 90 * time.Second
 
-	// enough is the processor time after which a trial without an end is an answer:
-	// such a KVM is slower than TCG, whatever else the host does.
+	// conclusiveCPUTime is the CPU time after which an unfinished probe counts as a failure. Such a
+	// KVM is slower than TCG, regardless of other load on the host.
 	enough = 30 * time.Second
 )
 
-// Result is the accelerator that works on this host.
+// AccelResult states which accelerator works on this host, and why.
 type Result struct {
 	Accel string `json:"accel"` // KVM or TCG
-	// Reason says, in a sentence without a full stop, what was found.
+	// Reason describes the finding in one sentence without a final period.
 	Reason string `json:"reason"`
-	// Pending: the trial ended without an answer of KVM's. A longer one, or one on
-	// a quieter host, may find that it works.
+	// Pending means that the probe was inconclusive. A longer probe, or one on a less loaded host,
+	// may still succeed.
 	Pending bool `json:"-"`
 
-	// Passing: true at the moment, but no verdict for this boot. KVM's modules may come
-	// late, or another hypervisor have the CPU.
+	// Passing means that the failure may be transient and must not be cached for this boot. KVM's
+	// modules may be loaded later, or another hypervisor may release the CPU.
 	Passing bool `json:"-"`
 }
 
-// Prove tries KVM with a guest of its own, for a bound at most. qemu and firmware are
-// paths, as guests use them. The error is that of ctx, or that QEMU could not be
-// started.
+// ProbeKVM runs the test guest under KVM for at most timeout. qemu and firmware are the paths that
+// real guests use. ProbeKVM fails only if ctx ends or QEMU cannot be started.
 func Prove(ctx context.Context, qemu, firmware string, bound time.Duration) (Result, error) {
 	return prove(ctx, trial{qemu: qemu, firmware: firmware, accel: KVM, cpu: "max", cpus: 2, bound: bound, enough: enough, hardware: hardware()}, deviceFault("/dev/kvm"))
 }
@@ -60,13 +59,14 @@ func (r Result) report(log *slog.Logger) {
 	}
 }
 
-// prove makes a trial, unless KVM's device is at fault.
+// probeKVM runs the probe and judges its outcome. A non-empty deviceProblem skips the probe and
+// becomes the reason.
 func prove(ctx context.Context, t trial, device string) (Result, error) {
 	if device != "" {
 		return Result{Accel: TCG, Reason: device, Passing: true}, nil
 	}
 	if !t.hardware {
-		t.bound = min(t.bound, quick) // there is nothing to wait for
+		t.bound = min(t.bound, quick) // without hardware support, waiting longer cannot help
 	}
 	started := time.Now()
 	o, err := t.run(ctx, guestImage)
@@ -82,11 +82,12 @@ func prove(ctx context.Context, t trial, device string) (Result, error) {
 	}
 	return Result{
 		Accel: TCG, Reason: reason, Pending: o.late && !o.wrong && !o.gaveUp && o.cpuTime < t.enough,
-		Passing: !o.late && !o.gaveUp && o.stage == 0, // no guest came to run
+		Passing: !o.late && !o.gaveUp && o.stage == 0, // the guest never started
 	}, nil
 }
 
-// deviceFault says why the device cannot even be tried. Tests have one that answers.
+// kvmDeviceProblem returns why the KVM device is unusable, or "" if it is usable. It is a variable
+// so that tests can replace it.
 var deviceFault = func(device string) string {
 	f, err := os.OpenFile(device, os.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -100,7 +101,7 @@ var deviceFault = func(device string) string {
 	return ""
 }
 
-// fault says what was wrong; empty: nothing.
+// failureReason describes why the probe failed, or returns "" if it succeeded.
 func (o *outcome) fault(bound time.Duration) string {
 	at := ", when " + o.doing()
 	if o.message != "" && !o.late {
@@ -122,11 +123,11 @@ func (o *outcome) fault(bound time.Duration) string {
 	return "QEMU with KVM ended early (" + o.status + ")" + at
 }
 
-// hardware reports whether this host's CPU shows hardware virtualization.
+// hasHardwareVirtualization reports whether the host's CPU has the vmx or svm flag.
 func hardware() bool {
 	data, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
-		return true // unknown: say nothing about it
+		return true // unknown, so do not blame the CPU
 	}
 	for line := range bytes.Lines(data) {
 		if name, flags, ok := strings.Cut(string(line), ":"); ok && strings.TrimSpace(name) == "flags" {

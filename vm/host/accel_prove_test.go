@@ -17,8 +17,8 @@ import (
 
 func silent() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
-// On a host whose CPU shows no hardware virtualization KVM cannot run a guest,
-// although its device opens. Elsewhere either verdict may be right.
+// Without hardware virtualization the result must be TCG, even if /dev/kvm opens. On other hosts
+// either result is valid.
 func TestProveOnThisHost(t *testing.T) {
 	started := time.Now()
 	r, err := Prove(t.Context(), realQEMU, realFirmware, quick)
@@ -96,7 +96,7 @@ func TestVerdictIsRemembered(t *testing.T) {
 	}
 }
 
-// What is no answer, true for the moment only, or cannot be written does not stick.
+// Pending, transient and failed probes are not cached, and an unwritable cache is not an error.
 func TestVerdictIsNotRemembered(t *testing.T) {
 	s := identify(t.Context(), realQEMU, realFirmware)
 	broken := errors.New("broken")
@@ -123,8 +123,8 @@ func TestVerdictIsNotRemembered(t *testing.T) {
 	}
 }
 
-// A KVM that answers after the third trial only, each longer than the one before:
-// who waits has the answer, and the next agent finds it kept.
+// The detector retries with growing timeouts until the third probe succeeds. A waiting caller gets
+// the result, and the result is cached.
 func TestAsksUntilKVMAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "f")
@@ -158,8 +158,8 @@ func TestAsksUntilKVMAnswers(t *testing.T) {
 	})
 }
 
-// A KVM that another hypervisor keeps from running guests, or whose modules are not there
-// yet, is found when that has passed: by itself, and at once by who makes a guest.
+// After a transient failure, such as another hypervisor or missing modules, KVM is detected
+// eventually by Run and immediately by Wait.
 func TestFindsKVMThatComesLate(t *testing.T) {
 	for _, asked := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -190,12 +190,12 @@ func TestFindsKVMThatComesLate(t *testing.T) {
 			if r.Accel != KVM {
 				t.Errorf("free, asked %v: %+v", asked, r)
 			}
-			time.Sleep(11 * time.Minute) // Run has nothing more to do
+			time.Sleep(11 * time.Minute) // let Run finish
 		})
 	}
 }
 
-// A KVM that never answers is asked again at times, but nobody waits for it any longer.
+// If probes stay inconclusive, Run keeps retrying occasionally but Wait stops blocking.
 func TestNobodyWaitsInVain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var trials atomic.Int32

@@ -15,26 +15,26 @@ import (
 	"time"
 )
 
-// trial is one run of the test guest.
+// accelProbe configures one run of the test guest.
 type trial struct {
 	qemu, firmware string
 	accel, cpu     string
 	cpus           int
 	bound          time.Duration
-	enough         time.Duration // processor time after which no end is an answer
-	hardware       bool          // the CPU shows that it can do it
-	env            []string      // nil: our own
+	enough         time.Duration // CPU time after which an unfinished run counts as a failure
+	hardware       bool          // the CPU has vmx or svm
+	env            []string      // nil inherits the environment
 }
 
-// outcome is how a trial went.
+// probeOutcome is the raw result of an accelProbe.
 type outcome struct {
 	progress
-	late    bool          // the bound passed
-	gaveUp  bool          // KVM said that it cannot go on
-	status  string        // how QEMU ended, if by itself
-	message string        // last of what QEMU said on standard error
-	chunked time.Duration // from the first chunk of instructions to the last
-	cpuTime time.Duration // that QEMU used
+	late    bool          // the timeout expired
+	gaveUp  bool          // QEMU reported a KVM internal error
+	status  string        // QEMU's exit status, if it exited on its own
+	message string        // first lines of QEMU's standard error
+	chunked time.Duration // time from the first instruction chunk to the last
+	cpuTime time.Duration // CPU time used by QEMU
 }
 
 func (t trial) line() []string {
@@ -44,12 +44,12 @@ func (t trial) line() []string {
 		"-drive", "if=pflash,format=raw,readonly=on,file=" + strings.ReplaceAll(t.firmware, ",", ",,"),
 		"-kernel", "/proc/self/fd/3", // the first of ExtraFiles
 		"-chardev", "stdio,id=out,signal=off", "-serial", "chardev:out",
-		"-no-reboot", // a triple fault ends it
+		"-no-reboot", // exit on a triple fault
 	}
 }
 
-// run starts QEMU and returns when it is gone. The error is that of ctx, or that
-// QEMU could not be started.
+// run starts QEMU and waits until it has exited. It fails only if ctx ends or QEMU cannot be
+// started.
 func (t trial) run(ctx context.Context, image []byte) (outcome, error) {
 	file, err := guestFile(image)
 	if err != nil {
@@ -62,11 +62,11 @@ func (t trial) run(ctx context.Context, image []byte) (outcome, error) {
 	cmd.Dir, cmd.Env = "/", t.env
 	cmd.ExtraFiles = append(cmd.ExtraFiles, file)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	cmd.WaitDelay = time.Second // a child of QEMU may hold the pipes
+	cmd.WaitDelay = time.Second // a child of QEMU may keep the pipes open
 	output := &watcher{end: cancel}
 	cmd.Stdout, cmd.Stderr = output.guest(), output.qemu()
 
-	// The death signal is sent when the thread that started QEMU ends.
+	// The parent-death signal fires when the thread that started QEMU exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {
@@ -85,20 +85,20 @@ func (t trial) run(ctx context.Context, image []byte) (outcome, error) {
 	return o, nil
 }
 
-// watcher reads what the guest and QEMU write, and ends the trial when there is
-// nothing to wait for.
+// probeWatcher parses the output of the guest and QEMU, and stops the probe as soon as the outcome
+// is known.
 type watcher struct {
 	end func()
 
 	mu          sync.Mutex
 	o           outcome
 	errors      []byte
-	first, last time.Time // chunk
+	first, last time.Time // times of the first and last instruction chunk
 }
 
 const keepErrors = 2048
 
-// kvmGaveUp is what QEMU prints before it stops a guest for good.
+// kvmInternalError is what QEMU prints before it stops a guest permanently.
 var kvmGaveUp = []byte("KVM internal error")
 
 type writer func([]byte) (int, error)
@@ -140,7 +140,7 @@ func (w *watcher) qemu() io.Writer {
 	})
 }
 
-// outcome is called when both writers are done.
+// outcome returns the result. It must be called after both writers have finished.
 func (w *watcher) outcome() outcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -149,7 +149,7 @@ func (w *watcher) outcome() outcome {
 	return w.o
 }
 
-// firstWords is the first lines of QEMU's complaint, as one line.
+// firstLines joins the first two lines of s into one.
 func firstWords(s string) string {
 	lines := strings.Split(strings.TrimSpace(s), "\n")
 	return strings.Join(lines[:min(len(lines), 2)], "; ")

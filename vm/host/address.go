@@ -10,10 +10,11 @@ import (
 )
 
 // defaultPhysBits is the physical address width that QEMU gives a guest on any host. Many small
-// servers have 39 bits, and newer firmware puts PCI devices at the top of what the guest sees.
+// servers have only 39 bits, and newer firmware maps PCI devices at the top of the guest's address
+// space.
 const defaultPhysBits = 40
 
-// HostPhysBits returns this host's physical address width, or 0 if it is unknown.
+// PhysBits returns this host's physical address width, or 0 if it is unknown.
 var HostPhysBits = sync.OnceValue(func() (bits int) {
 	file, err := os.Open("/proc/cpuinfo")
 	if err != nil {
@@ -22,14 +23,15 @@ var HostPhysBits = sync.OnceValue(func() (bits int) {
 	defer file.Close()
 	for lines := bufio.NewScanner(file); lines.Scan(); {
 		if key, value, _ := strings.Cut(lines.Text(), ":"); strings.TrimSpace(key) == "address sizes" {
-			_, _ = fmt.Sscan(value, &bits) // it stays unknown
+			_, _ = fmt.Sscan(value, &bits) // bits stays 0 on error
 			break
 		}
 	}
 	return bits
 })
 
-// WithPhysBits narrows a model to a host's physical address width, unless the model sets one.
+// WithPhysBits limits a CPU model to a host's physical address width, unless the model already sets
+// a width.
 func WithPhysBits(model string, bits int) string {
 	words := strings.Split(model, ",")
 	sets := func(flag string) bool { return strings.Contains(propertyOf(flag), "phys-bits") }
@@ -39,7 +41,7 @@ func WithPhysBits(model string, bits int) string {
 	return fmt.Sprintf("%s,phys-bits=%d", model, bits)
 }
 
-// WithPhysBits narrows a model to the narrowest host.
+// WithPhysBits limits a CPU model to the smallest physical address width among the hosts.
 func (t Target) WithPhysBits(model string) string {
 	bits := defaultPhysBits
 	for _, s := range t.Hosts {

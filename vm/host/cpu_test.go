@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// host supports a level and some options.
+// fakeCPU returns the support of a host with the given level and optional features.
 func host(vendor string, level int, options ...string) Support {
 	s := Support{Vendor: vendor, Features: options}
 	for _, l := range levels[:level] {
@@ -52,7 +52,7 @@ func TestExpand(t *testing.T) {
 	}
 }
 
-// 74ae0454 refuses a longer model, and it may be the peer.
+// The peer may run release 74ae0454, which rejects models longer than 512 bytes.
 func TestLongestModelFits(t *testing.T) {
 	target := Target{Hosts: []Support{{intel, named(), 39}, {"AuthenticAMD", named(), 48}}, KVM: true}
 	if model := target.WithHyperV(target.WithPhysBits(target.Expand("x86-64-v4"))); len(model) > 512 {

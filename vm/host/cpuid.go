@@ -10,19 +10,20 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrIncompatible is returned when a guest cannot continue on another CPU.
+// ErrIncompatibleCPU means that a guest cannot resume on another CPU.
 var ErrIncompatible = errors.New("the CPU is incompatible")
 
-// CPUID is what a guest sees of its CPU.
+// CPUID describes the CPU as a guest sees it.
 type CPUID struct {
-	// Vendor is empty in what 74ae0454 sends.
+	// Vendor is empty when sent by release 74ae0454.
 	Vendor string `json:"vendor,omitempty"`
 	Words  []Word `json:"words"`
-	// PhysBits is the physical address width that the guest can use; 0 from 74ae0454.
+	// PhysBits is the physical address width that the guest can use. It is 0 when sent by release
+	// 74ae0454.
 	PhysBits int `json:"phys_bits,omitempty"`
 }
 
-// Word is one register of CPUID.
+// FeatureWord is one CPUID output register, as in QEMU's feature-words property.
 type Word struct {
 	EAX      uint32  `json:"cpuid-input-eax" msgpack:"eax"`
 	ECX      *uint32 `json:"cpuid-input-ecx,omitempty" msgpack:"ecx"`
@@ -30,7 +31,7 @@ type Word struct {
 	Features uint32  `json:"features" msgpack:"features"`
 }
 
-// register identifies a Word. subleaf is -1 for a leaf that has none.
+// cpuidRegister identifies a FeatureWord. subleaf is -1 for a leaf without subleaves.
 type register struct {
 	leaf    uint32
 	subleaf int64
@@ -44,14 +45,14 @@ func (w Word) register() register {
 	return register{w.EAX, int64(*w.ECX), w.Register}
 }
 
-// computed are the bits that QEMU derives from the number of CPUs. The guest sees the same with
-// every QEMU, but only newer ones report them.
+// topologyBits are the bits that QEMU derives from the number of vCPUs. The guest sees the same
+// bits with every QEMU version, but only newer versions report them.
 var computed = map[register]uint32{
 	{1, -1, "EDX"}:          1 << 28, // HTT
 	{0x80000001, -1, "ECX"}: 1 << 1,  // CmpLegacy
 }
 
-// bitNames has QEMU's names for the features of the levels and their options.
+// featureNames maps CPUID bits to QEMU's names, for the features of the levels and their options.
 var bitNames = map[register]map[int]string{
 	{1, -1, "ECX"}: {
 		0: "pni", 1: "pclmulqdq", 9: "ssse3", 12: "fma", 13: "cx16", 17: "pcid", 19: "sse4.1", 20: "sse4.2",
@@ -67,7 +68,7 @@ var bitNames = map[register]map[int]string{
 	{0x80000008, -1, "EBX"}: {12: "ibpb", 14: "ibrs", 15: "amd-stibp", 24: "amd-ssbd", 25: "virt-ssbd"},
 }
 
-// Query returns the CPUID of a QEMU's first vCPU.
+// QueryCPUID returns the CPUID of QEMU's first vCPU.
 func Query(ctx context.Context, monitor qmp.Executor, kvm bool) (id CPUID, err error) {
 	var cpus []struct {
 		Path string `json:"qom-path"`
@@ -86,13 +87,14 @@ func Query(ctx context.Context, monitor qmp.Executor, kvm bool) (id CPUID, err e
 	if kvm && HostPhysBits() != 0 {
 		id.PhysBits = min(id.PhysBits, HostPhysBits())
 	}
-	for i, w := range id.Words { // a peer of version 0.1.0 compares all that it receives
+	for i, w := range id.Words { // a peer of version 0.1.0 compares every bit it receives
 		id.Words[i].Features &^= computed[w.register()]
 	}
 	return id, nil
 }
 
-// Check returns an ErrIncompatible unless a guest that has seen saved can continue on here.
+// CheckCPUCompatibility returns an ErrIncompatibleCPU unless a guest that ran on saved can resume
+// on target.
 func Check(saved, here CPUID) error {
 	if saved.Vendor != "" && saved.Vendor != here.Vendor {
 		return fmt.Errorf("%w: the guest has seen a CPU of %s, and would find one of %s. To run on both vendors it needs `--cpu auto`, set while it is stopped",

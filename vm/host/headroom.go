@@ -9,10 +9,11 @@ import (
 	"strings"
 )
 
-// System is where the kernel's files are; the zero System is this host.
+// System reads the kernel's /proc and /sys files below Root. The zero value reads this host.
 type System struct{ Root string }
 
-// Available is how many bytes can still be had. It says no less than zero.
+// AvailableMemory returns how many bytes can still be allocated, taking cgroup limits into account.
+// The result is never negative.
 func (s System) Available() (int64, error) {
 	data, err := os.ReadFile(s.path("/proc/meminfo"))
 	if err != nil {
@@ -33,11 +34,11 @@ func (s System) Available() (int64, error) {
 
 func (s System) path(name string) string { return filepath.Join("/", s.Root, name) }
 
-// group is one control group with its files' names.
+// memoryCgroup is a cgroup directory with the file and counter names of its cgroup version.
 type group struct{ dir, limit, usage, cache string }
 
-// groups are this process's memory group and all above it. None is bound to exist:
-// a container may have them mounted elsewhere, and sees those above it not at all.
+// memoryCgroups returns this process's memory cgroup and its ancestors. The directories may not
+// exist: a container may mount them elsewhere and cannot see its ancestors.
 func (s System) groups() (list []group) {
 	data, _ := os.ReadFile(s.path("/proc/self/cgroup"))
 	for line := range strings.Lines(string(data)) {
@@ -65,7 +66,7 @@ func (s System) groups() (list []group) {
 	return list
 }
 
-// left is what may still be taken in the group; false if it has no bound.
+// available returns how many more bytes the cgroup may use, or false if it has no limit.
 func (g group) left() (int64, bool) {
 	limit, bound := g.number(g.limit)
 	usage, known := g.number(g.usage)
@@ -77,7 +78,7 @@ func (g group) left() (int64, bool) {
 	return limit - usage + cache, true
 }
 
-// number reads a file with one; "max" is none.
+// readInt reads a file that holds one integer. It returns false for "max" or a missing file.
 func (g group) number(name string) (int64, bool) {
 	data, err := os.ReadFile(filepath.Join(g.dir, name))
 	if err != nil {
@@ -87,7 +88,7 @@ func (g group) number(name string) (int64, bool) {
 	return n, err == nil
 }
 
-// field is the number after a word at the beginning of a line.
+// statValue returns the number on the line that starts with key.
 func field(text, word string) (int64, bool) {
 	for line := range strings.Lines(text) {
 		fields := strings.Fields(line)

@@ -5,17 +5,18 @@ import (
 	"time"
 )
 
-// A host that runs out of memory loses a process of the kernel's choice, and guests
-// are the largest. So the copies of their memory that checkpoints need, here and of
-// the peer's guests, go before that happens: a guest without a checkpoint is alarmed
-// of, and is protected again by itself; one that was killed has lost its work.
+// When a host runs out of memory, the OOM killer is likely to pick a guest, since guests are the
+// largest processes. The copies of guest RAM that checkpoints need, for local guests and the
+// peer's, are therefore evicted first. A guest without a checkpoint raises an alarm and regains
+// protection automatically, whereas a killed guest has lost its work.
 
 const (
-	// freed is what a copy needs to be given back.
+	// evictionInterval is the time allowed for an evicted copy's memory to be freed.
 	freed = 2 * time.Second
-	// A guest whose copy was given up gets none for a while, longer each time.
+	// After an eviction, a guest gets no new copy for a backoff period that doubles each time.
 	shortRest, longRest = 30 * time.Second, 16 * time.Minute
-	// forgiven is after how long it begins with the short one again.
+	// evictionBackoffReset is how long after a backoff has ended the next one starts at the minimum
+	// again.
 	forgiven = time.Hour
 )
 
@@ -24,44 +25,45 @@ const (
 	gib = 1 << 30
 )
 
-// DefaultReserve is what is left free of a host's memory: a twentieth, in bounds.
+// DefaultMemoryReserve returns how much of a host's memory to keep free: 5%, clamped to between 256
+// MiB and 2 GiB, and at most a quarter of the total.
 func DefaultReserve(total int64) int64 {
 	return min(max(total/20, 256*mib), 2*gib, total/4)
 }
 
-// Budget decides whose copy of a guest's memory this host can afford. It is safe for
-// concurrent use.
+// MemoryBudget decides which copies of guest RAM this host can afford. It is safe for concurrent
+// use.
 type Budget struct {
-	reserve int64 // that is left free; no new copy goes below it, none stays below half of it
+	reserve int64 // new copies must leave this much free; eviction starts below half of it
 
 	mu    sync.Mutex
-	left  int64              // what was available at the last look
-	given time.Time          // when a copy was given up last
-	out   map[string]without // guests whose copy was given up
+	left  int64              // available bytes at the last Update
+	given time.Time          // time of the last eviction
+	out   map[string]without // guests whose copy was evicted
 }
 
-// NewBudget leaves so many bytes of the host's memory free.
+// NewMemoryBudget returns a budget that keeps reserve bytes of the host's memory free.
 func NewBudget(reserve int64) *Budget {
 	return &Budget{reserve: reserve, out: map[string]without{}}
 }
 
-// without is how long a guest gets no copy.
+// evictionBackoff is a period during which a guest gets no copy.
 type without struct {
 	until time.Time
 	lasts time.Duration
 }
 
-// Copy is a copy of a guest's memory on this host.
+// RAMCopy is a copy of a guest's RAM held on this host.
 type Copy struct {
 	Guest string
 	Bytes int64
 }
 
-// Reserve is how many bytes are left free.
+// Reserve returns the number of bytes that the budget keeps free.
 func (b *Budget) Reserve() int64 { return b.reserve }
 
-// Look takes in what is available and names the guest whose copy has to go, if one
-// has: the largest, for it helps most.
+// Update records the available memory. If memory is short, it returns the copy that the caller must
+// evict: the largest, because that frees the most.
 func (b *Budget) Look(now time.Time, available int64, held []Copy) (give Copy, short bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -87,8 +89,9 @@ func (b *Budget) Look(now time.Time, available int64, held []Copy) (give Copy, s
 	return give, true
 }
 
-// Room is how many bytes a guest's copy may take more; less than nothing: it has to go.
-// One that is there, if only in part, may grow until copies are given up.
+// Allowance returns how many more bytes a guest's copy may use. A negative result means that the
+// copy must be dropped. An existing copy, even a partial one, may grow down to the eviction
+// threshold.
 func (b *Budget) Room(guest string, there bool, now time.Time) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TestBudget: below half of the reserve the largest copy goes, one at a time, and its
-// guest is without one for a while, longer each time; above the reserve one may begin.
+// Below half of the reserve, copies are evicted one at a time, largest first, with a growing
+// backoff per guest. New copies are allowed only above the reserve.
 func TestBudget(t *testing.T) {
 	const reserve = 1000
 	b := NewBudget(reserve)
@@ -32,7 +32,7 @@ func TestBudget(t *testing.T) {
 	}
 	look(5000, "")
 	room("small", 4000)
-	look(700, "") // no new one, but those that are there stay
+	look(700, "") // no new copies, but existing ones stay
 	room("small", 0)
 	grows("small", 200)
 	look(400, "large")
@@ -41,19 +41,19 @@ func TestBudget(t *testing.T) {
 	room("small", 0)
 	grows("small", 0)
 	copies[1].Bytes = 0
-	look(400, "") // what it had is on its way back
+	look(400, "") // the evicted copy's memory is still being freed
 	now = now.Add(freed)
 	look(400, "small")
 	copies[0].Bytes = 0
 	now = now.Add(freed)
-	look(400, "") // there is nothing left to give
+	look(400, "") // nothing is left to evict
 	now = now.Add(shortRest)
 	look(5000, "")
 	room("large", 4000)
 	copies[1].Bytes = 90
 	look(100, "large")
 	now = now.Add(shortRest)
-	room("large", -1) // twice as long as before
+	room("large", -1) // the backoff has doubled
 	now = now.Add(shortRest)
 	room("large", 0)
 	for range 10 {

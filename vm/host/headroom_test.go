@@ -51,7 +51,7 @@ func TestAvailable(t *testing.T) {
 	}
 }
 
-// TestAvailableHere: this host says something that can be true.
+// AvailableMemory returns a plausible value on this host.
 func TestAvailableHere(t *testing.T) {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {

@@ -15,19 +15,18 @@ import (
 	"time"
 )
 
-// Machine is the form of a machine type that a guest may have: a q35 with its version.
+// MachineTypePattern matches the machine types that a guest may use: versioned q35 types.
 var Machine = regexp.MustCompile(`^pc-q35-[a-z]*[0-9]+(\.[0-9]+)+$`)
 
-// QEMU is what a QEMU has for guests. Distributions build it with other machine
-// types and devices. An empty list is not known.
+// QEMUCapabilities describes what an installed QEMU supports. Distributions build QEMU with
+// different machine types and devices. An empty list means unknown.
 type QEMU struct {
-	// Machines are versioned q35s, the newest first, and last those that later
-	// versions of QEMU will lack.
+	// Machines lists the versioned q35 types, newest first, with deprecated types at the end.
 	Machines []string `msgpack:"machines,omitempty"`
-	// Devices are those that were asked for.
+	// Devices lists the supported devices among those passed to NewQEMUProber.
 	Devices []string `msgpack:"devices,omitempty"`
-	CPUs    []string `msgpack:"-"` // models
-	// KVM and TCG are the CPU features of each accelerator. 74ae0454 reports none.
+	CPUs    []string `msgpack:"-"` // CPU model names
+	// KVM and TCG are the CPU features of each accelerator. Release 74ae0454 does not report them.
 	KVM Support `msgpack:"kvm,omitempty"`
 	TCG Support `msgpack:"tcg,omitempty"`
 	// Vhost is set if the kernel has vhost-net.
@@ -42,7 +41,8 @@ func (o QEMU) CPU(accel string) Support {
 	return o.TCG
 }
 
-// MachineSince reports whether a machine type is at least a version of QEMU's, or of RHEL's.
+// IsMachineAtLeast reports whether a machine type is at least version qemu or, for a RHEL machine
+// type, version rhel.
 func MachineSince(machine, qemu, rhel string) bool {
 	if strings.HasPrefix(machine, "pc-q35-rhel") {
 		return newerFirst(machine, "pc-q35-rhel"+rhel) <= 0
@@ -50,33 +50,34 @@ func MachineSince(machine, qemu, rhel string) bool {
 	return newerFirst(machine, "pc-q35-"+qemu) <= 0
 }
 
-// Asker asks a QEMU what it has: once, and again when its program was exchanged by
-// an upgrade. Safe for concurrent use.
+// QEMUProber queries and caches the capabilities of a QEMU binary. It queries again when an upgrade
+// replaces the binary. It is safe for concurrent use.
 type Asker struct {
 	program string
 	devices []string
 
 	asking sync.Mutex
-	info   os.FileInfo // of the program that was asked
-	failed error       // of the last try, when that was, and what it gave all the same
+	info   os.FileInfo // the binary at the last successful probe
+	failed error       // error, time and partial result of the last probe
 	at     time.Time
 	part   QEMU
-	kernel time.Time // when the kernel was last asked for what it lacked
+	kernel time.Time // time of the last probe for missing kernel features
 
 	mu    sync.Mutex
 	offer QEMU
 }
 
-// New asks the program, also which of these devices it has.
+// NewQEMUProber returns a prober for the QEMU at program that also checks for the given devices.
 func New(program string, devices []string) *Asker { return &Asker{program: program, devices: devices} }
 
 const (
-	askBound = 10 * time.Second // for QEMU to list what it has
-	askAgain = 5 * time.Second  // after it has failed to
+	askBound = 10 * time.Second // for QEMU to list its capabilities
+	askAgain = 5 * time.Second  // after a failed probe
 )
 
-// Now is what the QEMU that is installed at present has. With an error that is known in
-// part, and it is asked again the next time: it may be in the middle of an upgrade.
+// Current returns the capabilities of the currently installed QEMU, and probes the binary if it has
+// changed. On error the result may be partial, and a later call probes again, because an upgrade
+// may be in progress.
 func (o *Asker) Now() (QEMU, error) {
 	if o == nil {
 		return QEMU{}, nil
@@ -109,14 +110,15 @@ func (o *Asker) set(offer QEMU) {
 	o.offer = offer
 }
 
-// Known is what QEMU said last. It never waits for a QEMU.
+// Cached returns the result of the last successful probe. It never waits for QEMU.
 func (o *Asker) Known() QEMU {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.offer
 }
 
-// Keep has Known follow the upgrades of QEMU until ctx ends.
+// Run refreshes the cached capabilities periodically until ctx ends, so that Cached reflects QEMU
+// upgrades.
 func (o *Asker) Keep(ctx context.Context) {
 	const pause = 10 * time.Second
 	timer := time.NewTimer(0)
@@ -127,7 +129,7 @@ func (o *Asker) Keep(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		_, _ = o.Now() // what is wrong with QEMU, its start says
+		_, _ = o.Now() // a broken QEMU is reported when a guest starts
 		timer.Reset(pause)
 	}
 }
@@ -146,12 +148,11 @@ func ask(program string, devices []string) (o QEMU, err error) {
 	o.Machines = machinesIn(list("-machine"))
 	o.Devices = devicesIn(list("-device"), devices)
 	o.CPUs = modelsIn(list("-cpu"))
-	o.TCG, _ = Probe(ctx, program, "tcg") // guests get the baseline then
+	o.TCG, _ = Probe(ctx, program, "tcg") // on failure, guests get BaselineCPU
 	return o, err
 }
 
-// machinesIn reads lines such as
-// "pc-q35-7.0           Standard PC (Q35 + ICH9, 2009) (deprecated)".
+// parseMachines parses lines such as "pc-q35-7.0 Standard PC (Q35 + ICH9, 2009) (deprecated)".
 func machinesIn(text string) (names []string) {
 	var leaving []string
 	for line := range strings.Lines(text) {
@@ -171,7 +172,7 @@ func machinesIn(text string) (names []string) {
 
 var numbers = regexp.MustCompile(`[0-9]+`)
 
-// newerFirst orders machine types by the numbers of their versions.
+// newerFirst compares machine types by version number, newest first.
 func newerFirst(a, b string) int {
 	version := func(name string) (v []int) {
 		for _, word := range numbers.FindAllString(strings.TrimPrefix(name, "pc-q35-"), -1) {
@@ -183,7 +184,8 @@ func newerFirst(a, b string) int {
 	return cmp.Or(slices.Compare(version(b), version(a)), strings.Compare(a, b))
 }
 
-// devicesIn reads lines such as `name "virtio-blk-pci", bus PCI, alias "virtio-blk"`.
+// parseDevices parses lines such as `name "virtio-blk-pci", bus PCI, alias "virtio-blk"` and
+// returns the wanted devices that it finds.
 func devicesIn(text string, wanted []string) (names []string) {
 	for line := range strings.Lines(text) {
 		words := strings.Split(line, `"`)
@@ -194,8 +196,8 @@ func devicesIn(text string, wanted []string) (names []string) {
 	return names
 }
 
-// modelsIn reads lines such as "  Haswell    (alias configured by machine type)",
-// which older versions begin with "x86 ". Names of features follow them.
+// parseCPUModels parses lines such as "Haswell (alias configured by machine type)", which older
+// QEMU versions prefix with "x86 ". It ignores the feature list that follows the models.
 func modelsIn(text string) (names []string) {
 	text, _, _ = strings.Cut(text, "Recognized ")
 	for line := range strings.Lines(text) {

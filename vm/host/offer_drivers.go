@@ -8,11 +8,12 @@ import (
 	"strings"
 )
 
-// viewDrivers show a disk as it was while its guest writes on.
+// snapshotDrivers are the block drivers that expose a point-in-time view of a disk while the guest
+// keeps writing.
 var viewDrivers = []string{"copy-before-write", "snapshot-access"}
 
-// Lacks names what a program of QEMU does not have of the block drivers that a snapshot of a
-// running guest needs: RHEL's opens those of a list only, and these are not on it.
+// MissingSnapshotDrivers returns the block drivers that snapshots of running guests need and that
+// the QEMU at program lacks. RHEL's QEMU has a driver whitelist that omits them.
 func Lacks(ctx context.Context, program string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, askBound)
 	defer cancel()

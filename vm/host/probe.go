@@ -16,7 +16,8 @@ const probeCommands = `{"execute":"qmp_capabilities"}
 {"execute":"quit"}
 `
 
-// Probe asks a QEMU without a machine what an accelerator supports on this host.
+// ProbeCPU starts QEMU without a machine and returns the CPU features that accel supports on this
+// host.
 func Probe(ctx context.Context, program, accel string) (Support, error) {
 	qemu := exec.CommandContext(ctx, program, "-machine", "none", "-accel", accel, "-nodefaults", "-no-user-config", "-display", "none", "-qmp", "stdio")
 	qemu.Stdin = strings.NewReader(probeCommands)
@@ -34,7 +35,7 @@ func Probe(ctx context.Context, program, accel string) (Support, error) {
 	return Support{}, fmt.Errorf("ask QEMU for the CPU features of %s: %w: %s", accel, err, bytes.TrimSpace(stderr.Bytes()))
 }
 
-// supportIn finds the expanded model among the replies.
+// parseCPUSupport extracts the expanded CPU model from the QMP replies.
 func supportIn(replies []byte) (s Support) {
 	for line := range bytes.Lines(replies) {
 		var reply struct {
@@ -57,7 +58,7 @@ func supportIn(replies []byte) (s Support) {
 	return s
 }
 
-// named returns all features that a level or its options name.
+// trackedFeatures returns all features that belong to a level or its options.
 func named() []string {
 	features := slices.Concat(crypto, mitigations)
 	for _, l := range levels {

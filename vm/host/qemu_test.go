@@ -21,7 +21,7 @@ func TestProbe(t *testing.T) {
 	}
 }
 
-// QEMU knows every feature by the name and at the bit that this package has for it.
+// The feature names and bit positions in this package match QEMU's.
 func TestFeatureNames(t *testing.T) {
 	var all []string
 	for r, bits := range bitNames {
@@ -39,7 +39,7 @@ func TestFeatureNames(t *testing.T) {
 		var got uint32
 		for line := range bytes.Lines(out) {
 			var reply struct{ Return []Word }
-			_ = json.Unmarshal(line, &reply) // the other replies have no list
+			_ = json.Unmarshal(line, &reply) // the other replies are not lists
 			for _, w := range reply.Return {
 				if w.register() == r {
 					got |= w.Features

@@ -15,10 +15,10 @@ import (
 
 const (
 	pageSize = 4096
-	// synicSection starts the SynIC registers of one vCPU in a device state: QEMU's mark of a
-	// subsection, its name and its version. The control, event page and message page MSRs follow.
+	// synicSection starts one vCPU's SynIC registers in a device state: QEMU's subsection marker,
+	// name and version. The control, event page and message page MSRs follow.
 	synicSection = "\x05\x14cpu/msr_hyperv_synic\x00\x00\x00\x01"
-	// maxSynICPages is two for each of the most vCPUs that a guest can have.
+	// maxSynICPages allows two pages per vCPU for the maximum number of vCPUs.
 	maxSynICPages = 2 * 255
 )
 
@@ -29,12 +29,13 @@ var synicBlock = regexp.MustCompile(`^synic-[0-9]+-(msg|event)-page$`)
 func IsSynICBlock(name string) bool { return synicBlock.MatchString(name) }
 
 // SynIC reads the message and event pages of Hyper-V's synthetic interrupt controller. QEMU keeps
-// them in RAM blocks of its own, which are neither in the guest's RAM file nor in the device state.
-// Without them a resumed Windows would lose a pending timer message. The zero value is ready.
+// them in separate RAM blocks, which are in neither the guest's RAM file nor the device state.
+// Without them a resumed Windows guest would lose a pending timer message. The zero value is ready
+// to use.
 type SynIC struct {
 	process *os.File
-	mapped  []int64          // guest addresses, as of the last Read
-	blocks  map[string]int64 // addresses in QEMU's process
+	mapped  []int64          // guest physical addresses at the last Read
+	blocks  map[string]int64 // host virtual addresses in QEMU, by RAM block name
 }
 
 // Read returns the pages that the guest has mapped, by the name of their RAM block. The guest must
@@ -56,7 +57,7 @@ func (s *SynIC) Read(ctx context.Context, monitor qmp.Executor, pid int, state [
 }
 
 func (s *SynIC) locate(ctx context.Context, monitor qmp.Executor, pid int, mapped []int64) (err error) {
-	if s.process == nil { // before QEMU is asked: if it answers then, this is its memory
+	if s.process == nil { // open first: a later QMP reply proves that the pid was still QEMU's
 		if s.process, err = os.Open(fmt.Sprintf("/proc/%d/mem", pid)); err != nil {
 			return err
 		}
@@ -67,17 +68,17 @@ func (s *SynIC) locate(ctx context.Context, monitor qmp.Executor, pid int, mappe
 		if err != nil && !errors.Is(err, qmp.ErrNotMapped) {
 			return err
 		}
-		if IsSynICBlock(name) { // the guest's registers can look like a section, too
+		if IsSynICBlock(name) { // guest register contents can mimic a section
 			blocks[name] = at
 		}
 	}
 	if s.mapped, s.blocks = mapped, blocks; len(blocks) < len(mapped) {
-		s.mapped = []int64{-1} // QEMU maps a page a moment after the guest has enabled it, so ask again
+		s.mapped = []int64{-1} // QEMU maps a page shortly after the guest enables it, so retry next time
 	}
 	return nil
 }
 
-// synicAddresses returns the guest addresses of the SynIC pages that a device state has enabled.
+// synicAddresses returns the guest addresses of the SynIC pages that are enabled in a device state.
 func synicAddresses(state []byte) (addresses []int64) {
 	for len(addresses) < maxSynICPages {
 		_, rest, found := bytes.Cut(state, []byte(synicSection))
@@ -94,7 +95,8 @@ func synicAddresses(state []byte) (addresses []int64) {
 	return addresses
 }
 
-// Close forgets where the pages are. Call it also when vCPUs come or go.
+// Close releases QEMU's memory and discards the cached page locations. Also call it after vCPU
+// hotplug or unplug.
 func (s *SynIC) Close() (err error) {
 	if s.process != nil {
 		err = s.process.Close()

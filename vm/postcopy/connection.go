@@ -17,14 +17,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrFed says that QEMU takes no more memory: it has all, or has failed.
+// ErrStreamEnded means that QEMU accepts no more pages, because the migration has completed or
+// failed.
 var ErrFed = errors.New("QEMU takes no more memory")
 
-// address begins the name of our end of a connection, by which it is found.
+// socketNamePrefix starts the abstract address of the source's socket, by which Reattach finds it.
 const address = "@vmctl-feed-"
 
-// Connect makes a connection for a feed. QEMU is to get theirs, and to keep a descriptor of
-// ours, so that Find finds it.
+// SocketPair creates the connection for a Source. Pass qemuEnd to QEMU for the incoming migration.
+// QEMU must also hold a duplicate of sourceEnd, so that Reattach can recover it.
 func Connect() (theirs, ours *os.File, err error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -38,9 +39,9 @@ func Connect() (theirs, ours *os.File, err error) {
 	return theirs, ours, nil
 }
 
-// Find takes up the feed of a QEMU whose agent has ended; memory is the guest's memory
-// file, and ram QEMU's name for it. QEMU's monitor need not answer for that, which it may
-// not do before QEMU has a certain page.
+// Reattach recovers the Source of a QEMU whose previous agent has exited. ramPath is the guest's
+// RAM file, and ramBlock is QEMU's name for that RAM block. Reattach does not use QEMU's monitor,
+// which may be blocked on a missing page.
 func Find(ctx context.Context, pid int, memory, ram string, size int64) (*Feed, error) {
 	conn, err := findFeed(pid)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -65,10 +66,10 @@ func Find(ctx context.Context, pid int, memory, ram string, size int64) (*Feed, 
 	return feed, nil
 }
 
-// isThere says whether a page of a memory file was written, without reading it. It is
-// to be asked of pages in their order.
+// presenceChecker returns a function that reports whether a page of the RAM file has been written,
+// without reading the page. Pages must be queried in ascending order.
 func isThere(ram *os.File) func(page int64) (bool, error) {
-	from, to := int64(0), int64(0) // where the next data is
+	from, to := int64(0), int64(0) // the current or next data extent
 	return func(page int64) (bool, error) {
 		at := page * Page
 		if at >= to {
@@ -88,7 +89,7 @@ func isThere(ram *os.File) func(page int64) (bool, error) {
 	}
 }
 
-// isFeed says whether a socket has the name that Connect gives.
+// isSourceSocket reports whether fd has an address assigned by SocketPair.
 func isFeed(fd int) bool {
 	name, err := unix.Getsockname(fd)
 	if err != nil {
@@ -98,7 +99,7 @@ func isFeed(fd int) bool {
 	return ok && strings.HasPrefix(local.Name, address)
 }
 
-// findFeed duplicates the descriptor that a QEMU keeps.
+// dupSourceSocket duplicates the source's end of the connection out of QEMU's process.
 func findFeed(pid int) (net.Conn, error) {
 	process, err := unix.PidfdOpen(pid, 0)
 	if err != nil {

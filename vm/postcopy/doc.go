@@ -1,11 +1,11 @@
-// Package postcopy gives a QEMU the memory of a guest that it runs already. It writes
-// QEMU's own migration stream, as a QEMU that is the source of a post-copy does, and
-// hears which pages the guest waits for.
+// Package postcopy supplies RAM pages to a QEMU whose guest is already running. It acts as the
+// source of a QEMU post-copy migration: it writes QEMU's migration stream and reads page requests
+// from the return path.
 //
-// It must not know where the pages come from, or who owns the guest.
+// The package must not know where the pages come from or who owns the guest.
 //
 // Invariants:
-//   - no page is sent twice: QEMU cannot place a page that is there, and fails;
-//   - nobody else may read or map the guest's memory file before the end: a read puts
-//     zeroes there, and then the page itself cannot be placed.
+//   - No page is sent twice, because QEMU fails if it has to place a page that is already present.
+//   - Nothing else may read or map the guest's RAM file until the migration completes. A read would
+//     fill the page with zeroes, and QEMU could no longer place the real page.
 package postcopy

@@ -9,23 +9,22 @@ import (
 	"sync"
 )
 
-// together is how many pages are sent at once: as many as a unix socket takes whole or
-// not at all. A process that is killed leaves no part of a section behind, and the next
-// one can go on.
+// maxPagesPerWrite keeps each write small enough for a unix socket to accept it atomically. A
+// killed process then leaves no partial section behind, and its successor can resume the stream.
 const together = 7
 
-// Feed is the connection to a QEMU that takes the pages of a guest's RAM. Put may be
-// called concurrently; Next belongs to one goroutine.
+// Source is the sending side of a post-copy migration to one QEMU. SendPages is safe for concurrent
+// use, but only one goroutine may call NextRequest.
 type Feed struct {
 	conn io.ReadWriteCloser
 	in   *bufio.Reader
-	ram  string // QEMU's name for it
+	ram  string // QEMU's name for the RAM block
 	size int64
 
 	mu     sync.Mutex
-	have   []uint64 // a bit a page that was sent
-	begun  bool     // a page was sent: QEMU knows the block
-	ended  bool     // it takes no more
+	have   []uint64 // bitmap of the pages sent
+	begun  bool     // a page was sent, so the block name can be omitted
+	ended  bool     // Finish was called
 	out    []byte
 	broken error
 }
@@ -34,8 +33,8 @@ func newFeed(conn io.ReadWriteCloser, ram string, size int64) *Feed {
 	return &Feed{conn: conn, in: bufio.NewReaderSize(conn, 64<<10), ram: ram, size: size, have: make([]uint64, (size/Page+63)/64)}
 }
 
-// Begin gives a QEMU that waits for a migration the state of its devices, and its other
-// memory. From then on it asks for pages of the RAM.
+// Start sends the device state and the other RAM blocks to a QEMU that waits for an incoming
+// migration. QEMU then requests pages of the guest's RAM on demand.
 func Begin(conn io.ReadWriteCloser, state []byte, ram string, size int64, others []Block) (*Feed, error) {
 	first, err := opening(state, ram, others)
 	if err != nil {
@@ -47,11 +46,11 @@ func Begin(conn io.ReadWriteCloser, state []byte, ram string, size int64, others
 	return newFeed(conn, ram, size), nil
 }
 
-// errTalk ends a feed.
+// errProtocol means that QEMU sent an unexpected message. The Source is unusable afterwards.
 var errTalk = errors.New("QEMU says something else than expected")
 
-// GoOn takes up a connection that another process has fed. has says afterwards which
-// pages are there: then QEMU has placed all that was sent.
+// Resume continues a stream that another process started. It pings QEMU, whose reply proves that
+// all earlier pages have been placed, and then calls isPresent for each page.
 func GoOn(conn io.ReadWriteCloser, ram string, size int64, has func(page int64) (bool, error)) (*Feed, error) {
 	f := newFeed(conn, ram, size)
 	const mark = 0x766d6374
@@ -59,7 +58,7 @@ func GoOn(conn io.ReadWriteCloser, ram string, size int64, has func(page int64) 
 		return nil, fmt.Errorf("ask QEMU for a sign: %w", err)
 	}
 	for {
-		// Which pages the guest waited for is forgotten: they come with the others.
+		// Earlier page requests are discarded. Those pages arrive with the background transfer.
 		kind, data, err := f.read()
 		if err != nil {
 			return nil, fmt.Errorf("wait for a sign of QEMU: %w", err)
@@ -80,7 +79,7 @@ func GoOn(conn io.ReadWriteCloser, ram string, size int64, has func(page int64) 
 	return f, nil
 }
 
-// read takes one message of QEMU.
+// readMessage reads one message from QEMU's return path.
 func (f *Feed) read() (kind uint16, data []byte, err error) {
 	var head [4]byte
 	if _, err := io.ReadFull(f.in, head[:]); err != nil {
@@ -95,8 +94,8 @@ func (f *Feed) read() (kind uint16, data []byte, err error) {
 	return kind, data, err
 }
 
-// Next waits for the next page that the guest wants. io.EOF: QEMU has all of it, after
-// End.
+// NextRequest waits for QEMU to request a page and returns the page's offset. It returns io.EOF
+// once QEMU has completed the migration after Finish.
 func (f *Feed) Next() (offset int64, err error) {
 	for {
 		kind, data, err := f.read()
@@ -128,7 +127,7 @@ func (f *Feed) wanted(kind uint16, data []byte) (int64, error) {
 	return offset, nil
 }
 
-// Has says whether a page was sent.
+// HasSent reports whether the page at offset has been sent.
 func (f *Feed) Has(offset int64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -137,7 +136,7 @@ func (f *Feed) Has(offset int64) bool {
 
 func (f *Feed) has(page int64) bool { return f.have[page/64]&(1<<(page%64)) != 0 }
 
-// Put sends whole pages. Those that QEMU has already are left out.
+// SendPages sends whole pages, starting at offset. It skips pages that QEMU already has.
 func (f *Feed) Put(offset int64, data []byte) error {
 	if offset%Page != 0 || len(data)%Page != 0 || offset < 0 || offset+int64(len(data)) > f.size {
 		return fmt.Errorf("send %d bytes at %d of the guest's memory to QEMU: they are not in it", len(data), offset)
@@ -180,8 +179,8 @@ func (f *Feed) write() {
 	}
 }
 
-// End says that all pages that were not sent are zero. Next returns io.EOF when QEMU is
-// done.
+// Finish ends the stream, and all unsent pages become zero pages. NextRequest returns io.EOF when
+// QEMU has completed the migration.
 func (f *Feed) End() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -193,5 +192,5 @@ func (f *Feed) End() error {
 	return f.broken
 }
 
-// Close lets go of the connection.
+// Close closes the connection.
 func (f *Feed) Close() error { return f.conn.Close() }

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// qemu is a connection on which QEMU has said something.
+// fakeConn replays QEMU's messages and records what is written to it.
 type qemu struct {
 	says  bytes.Reader
 	heard bytes.Buffer
@@ -29,7 +29,7 @@ func page(offset uint64) []byte {
 	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(nil, offset), Page)
 }
 
-// TestPagesGoOnce: QEMU fails at a page that it has, so none is sent twice.
+// No page is sent twice, because QEMU would fail on a page that is already present.
 func TestPagesGoOnce(t *testing.T) {
 	q := &qemu{}
 	f := newFeed(q, "ram", 16*Page)
@@ -43,7 +43,7 @@ func TestPagesGoOnce(t *testing.T) {
 		}
 		return q.heard.Len()
 	}
-	const section, named = 1 + 4 + 8 + 1 + 4, 4 // around the pages; the block's name, once
+	const section, named = 1 + 4 + 8 + 1 + 4, 4 // section framing; the block name, sent once
 	whole := 2*(8+Page) + 8 + 1
 	if n := size(func() error { return f.Put(2*Page, data) }); n != section+named+whole {
 		t.Errorf("%d bytes for two pages and a zero one", n)
@@ -70,7 +70,7 @@ func TestPagesGoOnce(t *testing.T) {
 	}
 }
 
-// TestWishes reads what QEMU asks for, and refuses what it cannot mean.
+// NextRequest returns QEMU's page requests and rejects invalid messages.
 func TestWishes(t *testing.T) {
 	ram := []byte("\x03ram")
 	for name, test := range map[string]struct {
@@ -101,7 +101,7 @@ func TestWishes(t *testing.T) {
 	}
 }
 
-// TestOpening refuses what is no state, and has other memory whole.
+// buildPreamble rejects invalid device states, and appendBlock pads a short block with zeroes.
 func TestOpening(t *testing.T) {
 	for _, bad := range [][]byte{nil, []byte("QEVM"), append([]byte("QEVM\x00\x00\x00\x03"), 1)} {
 		if _, err := opening(bad, "ram", nil); !errors.Is(err, errState) {

@@ -5,11 +5,12 @@ import (
 	"errors"
 )
 
-// Words of QEMU's migration stream, big-endian; migration/savevm.c, ram.c and migration.c.
+// Constants of QEMU's migration stream, which is big-endian. See savevm.c, ram.c and migration.c in
+// QEMU's migration directory.
 const (
 	magic   = 0x5145564d
 	version = 3
-	header  = 8 // bytes: magic and version
+	header  = 8 // magic and version
 
 	markEnd     = 0x00
 	markStart   = 0x01
@@ -18,7 +19,7 @@ const (
 	markCommand = 0x08
 	markFooter  = 0x7e
 
-	sectionID     = 0x7fffffff // QEMU counts its own from 0
+	sectionID     = 0x7fffffff // avoids QEMU's own IDs, which count up from 0
 	memoryVersion = 4
 
 	commandReturnPath = 1
@@ -29,30 +30,30 @@ const (
 	commandDiscard    = 6
 	commandPackage    = 7
 
-	flagZero     = 0x02 // a page of one byte
+	flagZero     = 0x02 // a page filled with one byte value
 	flagPage     = 0x08
 	flagEnd      = 0x10
-	flagContinue = 0x20 // the same block as before
+	flagContinue = 0x20 // same RAM block as the previous page
 
 	saysEnd    = 1
 	saysPong   = 2
-	saysWantIn = 3 // a page of a named block
-	saysWant   = 4 // a page of the block named last
+	saysWantIn = 3 // page request that names its RAM block
+	saysWant   = 4 // page request for the last named RAM block
 )
 
-// Page is what is placed at once, in bytes.
+// PageSize is the size in bytes of the pages that QEMU places.
 const Page = 4096
 
-// errState: not a device state of QEMU's.
+// errNotState means that the data is not a QEMU device state.
 var errState = errors.New("not a QEMU device state")
 
 var zeroes [Page]byte
 
-// Block is a part of QEMU's memory beside the guest's RAM, which has to be there before
-// the guest runs. What Content lacks of Size is zero.
+// RAMBlock is a QEMU RAM block other than the guest's main RAM. It must be loaded before the guest
+// runs. Content is padded with zeroes to Size.
 type Block struct {
 	Name    string
-	Size    int64 // bytes, whole pages
+	Size    int64 // in bytes; a multiple of PageSize
 	Content []byte
 }
 
@@ -67,13 +68,13 @@ func name(out []byte, text string) []byte {
 	return append(append(out, byte(len(text))), text...)
 }
 
-// openMemory opens a section with pages; closeMemory ends it.
+// appendSectionHeader opens a RAM section, and appendSectionFooter closes it.
 func openMemory(out []byte, mark byte) []byte {
 	out = append(out, mark)
 	out = binary.BigEndian.AppendUint32(out, sectionID)
 	if mark == markStart {
 		out = name(out, "ram")
-		out = binary.BigEndian.AppendUint32(out, 0) // the instance
+		out = binary.BigEndian.AppendUint32(out, 0) // instance ID
 		out = binary.BigEndian.AppendUint32(out, memoryVersion)
 	}
 	return out
@@ -85,8 +86,7 @@ func closeMemory(out []byte) []byte {
 	return binary.BigEndian.AppendUint32(out, sectionID)
 }
 
-// onePage adds a page of a block, whose name is left out if the page before was of the
-// same.
+// appendPage appends one page. An empty block name means the same block as the previous page.
 func onePage(out []byte, block string, offset int64, data []byte) []byte {
 	zero := len(data) == 0 || [Page]byte(data) == zeroes
 	word := uint64(offset) | flagPage
@@ -106,7 +106,7 @@ func onePage(out []byte, block string, offset int64, data []byte) []byte {
 	return append(out, data...)
 }
 
-// wholeBlock adds all pages of a block.
+// appendBlock appends all pages of a block.
 func wholeBlock(out []byte, b Block) []byte {
 	block := b.Name
 	for at := int64(0); at < b.Size; at += Page {
@@ -122,24 +122,23 @@ func wholeBlock(out []byte, b Block) []byte {
 	return out
 }
 
-// opening is what a QEMU is told first: what it must have of other memory than the
-// guest's, and in a package the state of its devices, for they ask for pages while they
-// are loaded.
+// buildPreamble returns the start of the stream: the other RAM blocks, and then the device state.
+// The device state is sent as a packaged command, because devices request pages while they load.
 func opening(state []byte, ram string, blocks []Block) ([]byte, error) {
 	if len(state) <= header || binary.BigEndian.Uint32(state) != magic || binary.BigEndian.Uint32(state[4:]) != version || state[len(state)-1] != markEnd {
 		return nil, errState
 	}
 	out := append([]byte{}, state[:header]...)
 	out = command(out, commandReturnPath, nil)
-	sizes := binary.BigEndian.AppendUint64(nil, Page) // of all blocks
+	sizes := binary.BigEndian.AppendUint64(nil, Page) // page size summary of all RAM blocks
 	out = command(out, commandAdvise, binary.BigEndian.AppendUint64(sizes, Page))
 	out = openMemory(out, markStart)
 	for _, b := range blocks {
 		out = wholeBlock(out, b)
 	}
 	out = closeMemory(out)
-	// The RAM is empty already. But without this command QEMU believes that it still gets
-	// memory before the guest runs, and hangs.
+	// The RAM is already empty. But without a discard command, QEMU assumes that it is still in the
+	// pre-copy phase and hangs.
 	first := append(name([]byte{0}, ram), 0)
 	first = binary.BigEndian.AppendUint64(first, 0)
 	out = command(out, commandDiscard, binary.BigEndian.AppendUint64(first, Page))

@@ -5,13 +5,13 @@ import (
 	"net/netip"
 )
 
-// Card is a network card as the guest has set it up.
+// NIC is a network interface as configured inside the guest.
 type Card struct {
 	MAC       string
 	Addresses []netip.Addr
 }
 
-// Cards are the guest's network cards that have addresses.
+// NICs returns the guest's network interfaces that have IP addresses.
 func (c *Client) Cards(ctx context.Context) (cards []Card, err error) {
 	var list []struct {
 		MAC       string `json:"hardware-address"`

@@ -12,20 +12,20 @@ import (
 	"time"
 )
 
-// bound is the longest a call takes whose context allows more. An agent that
-// sets the clock also writes it to the guest's RTC, which takes up to a second.
+// defaultTimeout limits a call unless its context expires sooner. Setting the clock also writes the
+// guest's RTC, which takes up to a second.
 const bound = 5 * time.Second
 
 var (
-	// errSilent: nothing answered in time. There is no agent, or the guest stands still.
+	// errTimeout means that no reply arrived in time. There is no agent, or the guest is paused.
 	errSilent = errors.New("the guest agent does not answer")
-	// errClosed: the client was closed, or the port's other end is gone.
+	// errClosed means that either side closed the connection.
 	errClosed = errors.New("the connection to the guest agent is closed")
-	// errProtocol: what answers is not a guest agent.
+	// errProtocol means that the other end does not speak the guest agent protocol.
 	errProtocol = errors.New("not the words of a guest agent")
 )
 
-// Error is the agent's refusal of a command.
+// Error is an error reply from the agent.
 type Error struct {
 	Class string `json:"class"`
 	Desc  string `json:"desc"`
@@ -33,8 +33,8 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Class + ": " + e.Desc }
 
-// Client is a conversation with one agent. Its methods may be called at once;
-// they wait for each other.
+// Client is a connection to one guest agent. It is safe for concurrent use, and runs commands one
+// at a time.
 type Client struct {
 	conn net.Conn
 	in   *reader
@@ -42,8 +42,8 @@ type Client struct {
 	mu sync.Mutex // held during a command
 }
 
-// Dial connects to the port's socket and finds the agent in step. The error is
-// errSilent if there is none.
+// Dial connects to the port's socket and synchronizes with the agent. It fails with errTimeout if
+// no agent responds.
 func Dial(ctx context.Context, socket string) (*Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
@@ -59,7 +59,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	return c, nil
 }
 
-// Close ends the connection, and with it a command under way.
+// Close closes the connection, which aborts any running command.
 func (c *Client) Close() error {
 	err := c.conn.Close()
 	if errors.Is(err, net.ErrClosed) {
@@ -68,15 +68,15 @@ func (c *Client) Close() error {
 	return err
 }
 
-// syncByte begins a delimited answer, and clears what the agent may have read
-// of an earlier client's unfinished command: it is in no UTF-8 text.
+// syncByte precedes a delimited reply. Sent to the agent, it discards any partial command from an
+// earlier client. It never occurs in UTF-8 text.
 const syncByte = 0xff
 
-// sync brings both ends to the same place of the stream.
+// sync sends guest-sync-delimited and skips stale data until the matching reply.
 func (c *Client) sync(ctx context.Context) error {
 	var random [8]byte
 	_, _ = rand.Read(random[:])
-	// Positive and exact in every JSON reader.
+	// 52 bits keep the ID positive and exact in every JSON parser.
 	id := int64(binary.BigEndian.Uint64(random[:]) >> 12)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -118,7 +118,7 @@ func (c *Client) executeWithin(ctx context.Context, longest time.Duration, comma
 	return nil
 }
 
-// exchange ends talk when ctx does.
+// exchange runs roundTrip, interrupts its I/O when ctx ends, and classifies the error.
 func (c *Client) exchange(ctx context.Context, talk func() error) error {
 	deadline, _ := ctx.Deadline()
 	if err := c.conn.SetDeadline(deadline); err != nil {

@@ -15,12 +15,12 @@ import (
 	"time"
 )
 
-// agent is a scripted guest agent at the port's socket.
+// fakeAgent is a scripted guest agent that listens on a unix socket.
 type agent struct {
 	t      *testing.T
 	socket string
-	before string // what lies in the stream before the answer to a sync
-	// answer gives the line to a command; empty: silence.
+	before string // stale data sent before the reply to a sync
+	// answer returns the reply line for a command, or "" for no reply.
 	answer func(command string, arguments map[string]any) string
 
 	mu    sync.Mutex
@@ -105,7 +105,7 @@ func TestTimes(t *testing.T) {
 	}
 }
 
-// TestStaleStream: what lies in the stream is passed over, whatever it is.
+// Dial skips any stale data in the stream.
 func TestStaleStream(t *testing.T) {
 	for name, before := range map[string]string{
 		"an answer":             "{\"return\": 5}\n",
@@ -131,8 +131,8 @@ func TestStaleStream(t *testing.T) {
 	}
 }
 
-// TestFailures: each way to fail ends, says what it is, and leaves a client
-// that knows whether it can go on.
+// Each kind of failure returns the right error, and the client stays usable only after an error
+// reply.
 func TestFailures(t *testing.T) {
 	for name, test := range map[string]struct {
 		answer string
@@ -182,7 +182,7 @@ func TestFailures(t *testing.T) {
 	}
 }
 
-// TestNobody: no agent, no socket, and a caller that gives up.
+// Dial fails distinctly for a missing agent, a canceled context and a missing socket.
 func TestNobody(t *testing.T) {
 	a := startAgent(t, &agent{before: "silent"})
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -200,7 +200,7 @@ func TestNobody(t *testing.T) {
 	}
 }
 
-// TestEndless: a guest that sends rubbish for ever is given up on.
+// Dial gives up on a guest that sends endless garbage.
 func TestEndless(t *testing.T) {
 	a := startAgent(t, &agent{before: "silent", answer: func(string, map[string]any) string {
 		return strings.Repeat("\xffx\n", maxPassed/8)
@@ -210,7 +210,7 @@ func TestEndless(t *testing.T) {
 	}
 }
 
-// TestOneAtATime: commands at once get their own answers.
+// Concurrent commands each get their own reply.
 func TestOneAtATime(t *testing.T) {
 	var now int64
 	a := startAgent(t, &agent{answer: func(command string, arguments map[string]any) string {

@@ -10,19 +10,19 @@ import (
 )
 
 const (
-	// maxLine bounds an answer; the commands of this package have short ones.
+	// maxLine limits the length of a reply. The commands in this package have short replies.
 	maxLine = 4 << 10
-	// maxPassed bounds what is passed over before the answer to a sync: more than
-	// the port and its socket hold of former answers.
+	// maxSkipped limits the data skipped before the reply to a sync. It exceeds the stale data that
+	// the port and its socket can buffer.
 	maxPassed = 1 << 20
 )
 
-// reader takes the agent's stream apart.
+// reader splits the agent's stream into replies.
 type reader struct{ in *bufio.Reader }
 
 func newReader(r io.Reader) *reader { return &reader{bufio.NewReaderSize(r, maxLine)} }
 
-// line is the next line that is not empty, good until the next read.
+// line returns the next non-empty line. The result is valid until the next read.
 func (r *reader) line() ([]byte, error) {
 	for passed := 0; passed < maxLine; {
 		line, err := r.in.ReadSlice('\n')
@@ -39,7 +39,7 @@ func (r *reader) line() ([]byte, error) {
 	return nil, fmt.Errorf("%w: nothing but empty lines", errProtocol)
 }
 
-// skipTo passes over everything up to the delimited answer id.
+// skipTo discards input up to and including the delimited reply with this ID.
 func (r *reader) skipTo(id int64) error {
 	for passed := 0; passed < maxPassed; {
 		part, err := r.in.ReadSlice(syncByte)
@@ -50,7 +50,7 @@ func (r *reader) skipTo(id int64) error {
 		if err != nil {
 			return err
 		}
-		// The answer to an earlier sync may have been cut by the byte of this one.
+		// This sync's delimiter may have truncated the reply to an earlier sync.
 		next, err := r.in.Peek(1)
 		if err != nil {
 			return err
@@ -58,7 +58,7 @@ func (r *reader) skipTo(id int64) error {
 		if next[0] == syncByte {
 			continue
 		}
-		// What looks like an answer costs more to look at than to pass over.
+		// Parsing a candidate reply costs more than skipping, so charge it a full line.
 		passed += maxLine
 		line, err := r.line()
 		if errors.Is(err, errProtocol) {
@@ -78,7 +78,7 @@ func (r *reader) skipTo(id int64) error {
 	return fmt.Errorf("%w: too much without the answer to a sync", errProtocol)
 }
 
-// decodeAnswer reads one answer; an *Error is the agent's refusal.
+// decodeReply parses one reply. It returns an *Error for an error reply.
 func decodeAnswer(line []byte, reply any) error {
 	var answer struct {
 		Return json.RawMessage `json:"return"`
@@ -90,7 +90,7 @@ func decodeAnswer(line []byte, reply any) error {
 	switch {
 	case answer.Error != nil:
 		return answer.Error
-	case answer.Return == nil, bytes.Equal(answer.Return, []byte("null")): // it would leave reply as it was
+	case answer.Return == nil, bytes.Equal(answer.Return, []byte("null")): // null would leave reply unchanged
 		return fmt.Errorf("%w: an answer without a result", errProtocol)
 	case reply == nil:
 		return nil

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// FuzzDecode: whatever a guest sends, reading ends, bounded, and what is given
-// out as an answer is one.
+// FuzzDecode checks that reading any input terminates within the limits and that only valid JSON is
+// accepted as a reply.
 func FuzzDecode(f *testing.F) {
 	for _, seed := range []string{
 		"\xff{\"return\": 77}\n{\"return\": {}}\n", "\xff\xff{\"return\": 77}\n", "{\"return\"\xff{\"return\": 77}\n{\"error\": {\"class\": \"c\"}}\n",

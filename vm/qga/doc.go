@@ -1,19 +1,18 @@
-// Package qga speaks to the QEMU guest agent inside a guest, over the unix
-// socket at the other end of its virtio-serial port.
+// Package qga is a client for the QEMU guest agent. It connects to the unix socket on the host side
+// of the agent's virtio-serial port.
 //
-// It must not know what a guest is for, whether it is protected, or when its
-// clock is to be set: it carries one command and its answer.
+// The package only transports commands and replies. It must not contain policy, such as when to set
+// a guest's clock.
 //
 // Invariants:
-//   - Every call ends with its context, or after Bound: there may be no agent,
-//     the guest may be stopped, or what answers may not be an agent.
-//   - One command at a time. The port is one stream without message borders of
-//     its own; an answer belongs to the command before it.
-//   - A client begins with guest-sync-delimited under a number that nobody used:
-//     what an earlier client, or the guest before it was resumed, left in the
-//     stream is passed over and never taken for an answer.
-//   - After an error that is not the agent's own word (*Error) the client is
-//     closed: what comes next in the stream is unknown.
-//   - What the guest sends is a stranger's: lines and what is passed over are
-//     bounded, and nothing of it is kept but the answer.
+//   - Every call returns when its context ends or its timeout expires. There may be no agent, the
+//     guest may be paused, or another program may be using the port.
+//   - Only one command runs at a time. The port is a byte stream without framing, so a reply
+//     belongs to the preceding command.
+//   - A client starts with guest-sync-delimited and a random ID. Data left in the stream by an
+//     earlier client, or from before the guest was resumed, is skipped and never taken for a reply.
+//   - Any error other than an agent's error reply (*Error) closes the client, because the stream
+//     position is then unknown.
+//   - The guest is untrusted. Line length and skipped data are limited, and nothing but the reply
+//     is retained.
 package qga

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestFreeze freezes and thaws as the agent says, and knows whether it has.
+// Freeze and Thaw return the agent's count, IsFrozen tracks the state, and a second Freeze returns
+// the agent's error.
 func TestFreeze(t *testing.T) {
 	frozen := false
 	a := startAgent(t, &agent{answer: func(command string, _ map[string]any) string {

@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// MemoryUsed is the part of its memory that a Linux guest cannot give to another program.
+// MemoryUsed returns the fraction of a Linux guest's memory that is in use: 1 -
+// MemAvailable/MemTotal.
 func (c *Client) MemoryUsed(ctx context.Context) (float64, error) {
 	const path, most = "/proc/meminfo", 512
 	var handle int64

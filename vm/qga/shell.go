@@ -2,14 +2,15 @@ package qga
 
 import "context"
 
-// Shell has a Linux guest begin a script as root.
+// StartShell starts a shell script as root in a Linux guest and returns its pid.
 func (c *Client) Shell(ctx context.Context, script string) (pid int64, err error) {
 	var began struct{ PID int64 }
 	err = c.execute(ctx, "guest-exec", map[string]any{"path": "/bin/sh", "arg": []string{"-c", script}, "capture-output": true}, &began)
 	return began.PID, err
 }
 
-// Ended says whether it has, and then what it wrote.
+// ShellStatus reports whether a script started by StartShell has exited and, if so, returns its
+// standard output.
 func (c *Client) Ended(ctx context.Context, pid int64) (said []byte, ended bool, err error) {
 	var status struct {
 		Exited bool

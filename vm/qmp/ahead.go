@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// ExpectPostcopy has a QEMU that waits for a state take the guest's memory behind it. It
-// fails where the host's kernel, or the memory's file system, does not allow that.
+// EnablePostcopy enables the postcopy-ram capability on a QEMU that waits for an incoming
+// migration. It fails if the host's kernel or the RAM's file system does not support post-copy.
 func ExpectPostcopy(ctx context.Context, c Executor) error {
 	type capability struct {
 		Capability string `json:"capability"`
@@ -22,9 +22,9 @@ func ExpectPostcopy(ctx context.Context, c Executor) error {
 	}{[]capability{{"postcopy-ram", true}}}, nil)
 }
 
-// TakeStream has a QEMU load what comes from a connected socket. QEMU is left with a
-// second descriptor, named keep: of the socket's other end, so that the connection
-// outlives its process here.
+// StartIncoming starts an incoming migration from the connected socket. It also passes the socket's
+// other end to QEMU under the name otherName, so that the connection survives if the calling
+// process dies.
 func TakeStream(ctx context.Context, c FileExecutor, socket, other *os.File, keep string) error {
 	type named struct {
 		Name string `json:"fdname"`
@@ -40,7 +40,7 @@ func TakeStream(ctx context.Context, c FileExecutor, socket, other *os.File, kee
 	}{"fd:" + incomingName}, nil))
 }
 
-// AwaitLoaded waits until QEMU has the state of the devices, and can be continued.
+// AwaitLoaded waits until QEMU has loaded the device state and the guest can be resumed.
 func AwaitLoaded(ctx context.Context, c Executor) error {
 	tick := time.NewTicker(loadPoll)
 	defer tick.Stop()
@@ -57,7 +57,7 @@ func AwaitLoaded(ctx context.Context, c Executor) error {
 	}
 }
 
-// HasStream says whether QEMU has all of what came from a socket.
+// IsMigrationCompleted reports whether QEMU has received the whole migration stream.
 func HasStream(ctx context.Context, c Executor) (bool, error) {
 	var migration struct {
 		Status string `json:"status"`
@@ -66,14 +66,14 @@ func HasStream(ctx context.Context, c Executor) (bool, error) {
 	return migration.Status == "completed", err
 }
 
-// CloseFD has QEMU close a descriptor that it keeps by name.
+// CloseFD closes a descriptor that was passed to QEMU with getfd.
 func CloseFD(ctx context.Context, c Executor, name string) error {
 	return c.Execute(ctx, "closefd", struct {
 		Name string `json:"fdname"`
 	}{name}, nil)
 }
 
-// Blocks are the parts of a QEMU's memory, by name, and their sizes.
+// RAMBlocks returns the sizes of QEMU's RAM blocks by name.
 func Blocks(ctx context.Context, c Executor) (map[string]int64, error) {
 	var said string
 	err := c.Execute(ctx, "human-monitor-command", map[string]any{"command-line": "info ramblock"}, &said)
@@ -85,8 +85,8 @@ func Blocks(ctx context.Context, c Executor) (map[string]int64, error) {
 
 var errBlocks = errors.New("qmp: QEMU does not say what memory it has")
 
-// blocksIn reads lines such as
-// "pc.rom    4 KiB  0x0000000000040000 0x0000000000020000 0x0000000000020000 0x..".
+// parseRAMBlocks parses lines such as "pc.rom 4 KiB 0x0000000000040000 0x0000000000020000
+// 0x0000000000020000 0x..".
 func blocksIn(text string) (map[string]int64, error) {
 	blocks := map[string]int64{}
 	for line := range strings.Lines(text) {

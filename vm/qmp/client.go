@@ -7,17 +7,17 @@ import (
 	"sync"
 )
 
-// Client is one connection to a QEMU monitor. All methods may be called from any
-// goroutine. It does not reconnect: after ErrClosed, Close it and Dial again.
+// Client is a connection to a QEMU monitor. It is safe for concurrent use. It does not reconnect:
+// after ErrClosed, call Close and Dial again.
 type Client struct {
 	conn   *net.UnixConn
-	in     *decoder // the reader's
+	in     *decoder // used only by the reader goroutine
 	log    *slog.Logger
-	prefix string // of ids
+	prefix string // prefix of this connection's command IDs
 
-	slot chan struct{} // full while QEMU has a command of ours
-	out  chan packet   // to the writer
-	done chan struct{} // closed with err
+	slot chan struct{} // full while a command is outstanding
+	out  chan packet   // commands for the writer goroutine
+	done chan struct{} // closed when err is set
 	quit chan struct{} // closed by Close
 
 	mu          sync.Mutex
@@ -34,8 +34,8 @@ type Client struct {
 type call struct {
 	id      string
 	command string
-	reply   chan message // room for one: the reader never waits
-	left    bool         // nobody waits any more; guarded by Client.mu
+	reply   chan message // buffered, so the reader never blocks
+	left    bool         // the caller stopped waiting; guarded by Client.mu
 }
 
 func newClient(conn *net.UnixConn, log *slog.Logger) *Client {
@@ -58,18 +58,18 @@ func (c *Client) start() {
 	c.goroutines.Go(c.write)
 }
 
-// Done is closed when the connection is lost or closed.
+// Done returns a channel that is closed when the connection is lost or closed.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// Err is nil while the connection stands, then why it ended (an ErrClosed).
+// Err returns nil while the connection is open, and afterwards the reason, which wraps ErrClosed.
 func (c *Client) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.err
 }
 
-// Close ends the connection and waits for the Client's goroutines. QEMU goes on.
-// Events not yet read are gone. Calls still waiting get ErrClosed.
+// Close closes the connection and waits for the Client's goroutines. QEMU keeps running. Unread
+// events are discarded, and pending calls fail with ErrClosed.
 func (c *Client) Close() error {
 	c.closeOnce.Do(func() { close(c.quit) })
 	c.end(fmt.Errorf("%w by this side", ErrClosed))
@@ -77,7 +77,7 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// end records why the connection is over, once, and wakes everyone.
+// shutdown closes the connection, records the first reason and wakes all waiters.
 func (c *Client) end(why error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

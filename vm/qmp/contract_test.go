@@ -14,7 +14,7 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// The tests of this file hold for the fake and for QEMU.
+// The tests in this file run against both the fake and a real QEMU.
 
 func TestRunStates(t *testing.T) {
 	targets(t, func(t *testing.T, start starter) {
@@ -47,7 +47,7 @@ func TestRunStates(t *testing.T) {
 		check(t, qmp.Stop(ctx, c))
 		event("STOP")
 		want(qmp.StatePaused, false)
-		check(t, qmp.Stop(ctx, c)) // again is no error
+		check(t, qmp.Stop(ctx, c)) // stopping twice is not an error
 		check(t, qmp.Cont(ctx, c))
 		check(t, qmp.AnnounceSelf(ctx, c))
 		check(t, c.Execute(ctx, "system_powerdown", nil, nil))
@@ -59,14 +59,14 @@ func TestRunStates(t *testing.T) {
 			t.Errorf("RESET has data %+v", reset)
 		}
 
-		if err := c.Execute(ctx, "quit", nil, nil); err != nil { // it may be faster than its answer
+		if err := c.Execute(ctx, "quit", nil, nil); err != nil { // QEMU may exit before it replies
 			wantError(t, err, qmp.ErrClosed)
 		}
 		event("SHUTDOWN")
 		<-c.Done()
 		wantError(t, c.Err(), qmp.ErrClosed)
 		if _, open := <-events; open {
-			for range events { // RESET and so on, to the end
+			for range events { // drain the remaining events
 			}
 		}
 		wantError(t, qmp.Stop(ctx, c), qmp.ErrClosed, qmp.ErrNotSent)
@@ -76,7 +76,7 @@ func TestRunStates(t *testing.T) {
 func TestRefusedCommandsHaveTheirClass(t *testing.T) {
 	targets(t, func(t *testing.T, start starter) {
 		c := dial(t, start(t).path)
-		for range 2 { // the connection goes on
+		for range 2 { // the connection stays usable
 			err := c.Execute(background(t), "no-such-command", nil, nil)
 			var refused *qmp.Error
 			if !errors.As(err, &refused) || refused.Class != qmp.ClassCommandNotFound ||
@@ -125,8 +125,8 @@ func TestLargeRepliesAndConcurrentCalls(t *testing.T) {
 	})
 }
 
-// A QEMU that does not answer costs a caller its deadline, no more; what it
-// answers later confuses nobody.
+// Calls to an unresponsive QEMU return at their deadline, and late replies are not delivered to
+// other calls.
 func TestDeadlines(t *testing.T) {
 	targets(t, func(t *testing.T, start starter) {
 		q := start(t)
@@ -136,7 +136,7 @@ func TestDeadlines(t *testing.T) {
 		began := time.Now()
 		bound := 50 * time.Millisecond
 		err := c.Execute(within(t, bound), "query-version", nil, nil)
-		for errors.Is(err, qmp.ErrNotSent) && bound < 5*time.Second { // the time was up before it could leave
+		for errors.Is(err, qmp.ErrNotSent) && bound < 5*time.Second { // the deadline passed before the command was sent
 			bound *= 2
 			err = c.Execute(within(t, bound), "query-version", nil, nil)
 		}
@@ -144,7 +144,7 @@ func TestDeadlines(t *testing.T) {
 		if errors.Is(err, qmp.ErrNotSent) || !strings.Contains(err.Error(), "query-version") {
 			t.Errorf("error of the command QEMU has: %v", err)
 		}
-		// The next one never leaves.
+		// The next command is never sent.
 		err = qmp.Cont(within(t, 50*time.Millisecond), c)
 		wantError(t, err, context.DeadlineExceeded, qmp.ErrNotSent)
 		canceled, cancel := context.WithCancel(ctx)
@@ -188,7 +188,8 @@ func TestDeathWakesEveryone(t *testing.T) {
 	})
 }
 
-// The next client gets its turn, and only then, and sees nothing of the last one.
+// A second client connects only after the first has left, and does not receive the first client's
+// replies.
 func TestOneClientAtATime(t *testing.T) {
 	targets(t, func(t *testing.T, start starter) {
 		q := start(t)
@@ -196,7 +197,7 @@ func TestOneClientAtATime(t *testing.T) {
 		_, err := qmp.Dial(within(t, 100*time.Millisecond), q.path, nil)
 		wantError(t, err, context.DeadlineExceeded)
 
-		q.freeze() // the reply to this one will be the next client's
+		q.freeze() // QEMU will send this command's reply to the next client
 		err = first.Execute(within(t, 20*time.Millisecond), "query-qmp-schema", nil, nil)
 		wantError(t, err, context.DeadlineExceeded)
 		check(t, first.Close())
@@ -216,14 +217,14 @@ func TestPassedFiles(t *testing.T) {
 		q := start(t)
 		c := dial(t, q.path)
 		before := q.files()
-		defer debug.SetGCPercent(debug.SetGCPercent(-1)) // it closes lost files
+		defer debug.SetGCPercent(debug.SetGCPercent(-1)) // the GC would close leaked files
 		f, err := os.CreateTemp(t.TempDir(), "")
 		check(t, err)
 		type name struct {
 			Name string `json:"fdname"`
 		}
 		var wait sync.WaitGroup
-		for _, n := range []string{"a", "b", "c", "d"} { // none gets lost or mixed up
+		for _, n := range []string{"a", "b", "c", "d"} { // no file may be lost or mixed up
 			wait.Go(func() {
 				if err := c.ExecuteWithFile(ctx, "getfd", name{n}, nil, f); err != nil {
 					t.Error(err)
@@ -250,7 +251,7 @@ func TestPassedFiles(t *testing.T) {
 	})
 }
 
-// ownHandles counts this process's handles on a file.
+// countOpenFDs returns how many descriptors this process has open for path.
 func ownHandles(t *testing.T, path string) int {
 	t.Helper()
 	list, err := os.ReadDir("/proc/self/fd")

@@ -8,12 +8,11 @@ import (
 	"time"
 )
 
-// maxMessage bounds one message from QEMU, in bytes. The largest known, the
-// schema, has 250 KB. A guest that broke out into QEMU must not be able to eat
-// the agent's memory.
+// maxMessage limits the size of a message from QEMU, so that a compromised QEMU cannot exhaust the
+// agent's memory. The largest known message, the schema, is 250 KB.
 const maxMessage = 64 << 20
 
-// message is anything QEMU sends: greeting, reply or event.
+// message is a greeting, reply or event from QEMU.
 type message struct {
 	QMP       *greeting       `json:"QMP"`
 	ID        json.RawMessage `json:"id"`
@@ -40,7 +39,7 @@ type timestamp struct {
 
 func (t timestamp) time() time.Time { return time.Unix(t.Seconds, t.Microseconds*1000) }
 
-// id is the string id of a reply. Ids of other types are no ids of ours.
+// id returns the reply's ID, or "" if the ID is not a string and so cannot be from this client.
 func (m *message) id() string {
 	var id string
 	if json.Unmarshal(m.ID, &id) != nil {
@@ -51,8 +50,8 @@ func (m *message) id() string {
 
 func (m *message) isReply() bool { return m.Return != nil || m.Error != nil }
 
-// offers tells whether the greeting names the capability. They are strings
-// today; others are to be ignored.
+// hasCapability reports whether the greeting lists the capability. Entries that are not strings are
+// ignored.
 func (g *greeting) offers(capability string) bool {
 	for _, raw := range g.Capabilities {
 		var name string
@@ -63,11 +62,11 @@ func (g *greeting) offers(capability string) bool {
 	return false
 }
 
-// decoder cuts QEMU's bytes into messages.
+// decoder splits QEMU's byte stream into messages.
 type decoder struct {
 	json *json.Decoder
 	in   *limitedReader
-	max  int // bytes of one message
+	max  int // maximum message size in bytes
 }
 
 func newDecoder(r io.Reader, max int) *decoder {
@@ -75,8 +74,8 @@ func newDecoder(r io.Reader, max int) *decoder {
 	return &decoder{json: json.NewDecoder(in), in: in, max: max}
 }
 
-// next returns the next message. An error of the connection comes as it is;
-// everything else is ErrProtocol, and there is no reading on after it.
+// next returns the next message. Connection errors are returned unchanged. Any other error wraps
+// ErrProtocol and leaves the decoder unusable.
 func (d *decoder) next() (message, error) {
 	d.in.left = d.max
 	var m message
@@ -91,7 +90,7 @@ func (d *decoder) next() (message, error) {
 
 var errTooLong = errors.New("a message is too long")
 
-// limitedReader fails once more than left bytes were read since left was set.
+// limitedReader fails with errTooLong once it has read remaining bytes.
 type limitedReader struct {
 	r    io.Reader
 	left int

@@ -11,7 +11,7 @@ import (
 	"testing/iotest"
 )
 
-// A message without end must not fill the memory, wherever it is cut.
+// An endless message hits the size limit, however the reads are split.
 func TestMessageTooLong(t *testing.T) {
 	whole := `{"return": "` + strings.Repeat("x", 2000) + `", "id": "1"}`
 	for _, read := range []func(io.Reader) io.Reader{
@@ -37,8 +37,8 @@ func TestMessageTooLong(t *testing.T) {
 	}
 }
 
-// Whatever comes, the decoder and what follows it neither panic nor read on
-// after an error, and what they pass on is JSON.
+// FuzzDecode checks that decoding and dispatch never panic, fail only with the documented errors,
+// and deliver only valid JSON.
 func FuzzDecode(f *testing.F) {
 	for _, seed := range []string{
 		`{"QMP": {"version": {"qemu": {"micro": 22, "minor": 2, "major": 7}, "package": ""}, "capabilities": ["oob"]}}`,

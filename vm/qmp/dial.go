@@ -12,16 +12,16 @@ import (
 	"time"
 )
 
-// maxStray is how many messages meant for an earlier client are skipped while
-// waiting for the greeting and for the answer to our first command.
+// maxStrayMessages limits how many messages for an earlier client are skipped while waiting for the
+// greeting and for the first reply.
 const maxStray = 1000
 
-// Dial connects to the monitor at a unix socket and agrees on capabilities.
-// ctx bounds only the dialling. QEMU serves one client per socket: while there is
-// another, Dial waits for its greeting until ctx ends.
+// Dial connects to the monitor at a unix socket and negotiates capabilities. ctx applies only to
+// Dial itself. QEMU serves one client per socket, so while another client is connected, Dial waits
+// for the greeting until ctx ends.
 //
-// A socket that does not exist or has no listener is the system's error
-// (os.ErrNotExist, syscall.ECONNREFUSED); one that is not QMP is ErrNotQMP.
+// Dial fails with os.ErrNotExist or syscall.ECONNREFUSED if nothing listens on the socket, and with
+// ErrNotQMP if the listener does not speak QMP.
 func Dial(ctx context.Context, socketPath string, log *slog.Logger) (*Client, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -60,7 +60,7 @@ func handshakeError(path string, err error) error {
 	return fmt.Errorf("qmp: monitor %s: %w", path, err)
 }
 
-// handshake reads the greeting and ends QEMU's negotiation mode.
+// handshake reads the greeting and sends qmp_capabilities.
 func (c *Client) handshake() error {
 	hello, err := c.expect(func(m *message) bool { return m.QMP != nil })
 	if err != nil {
@@ -69,8 +69,8 @@ func (c *Client) handshake() error {
 	id := c.prefix + "0"
 	request := `{"execute":"qmp_capabilities","id":"` + id + `"}`
 	if hello.QMP.offers("oob") {
-		// Nothing is sent out of band. But without it QEMU reads nothing while a command
-		// runs, and versions before 6.0 could hang when their client left then.
+		// No command is sent out of band. But without the capability QEMU stops reading while a
+		// command runs, and versions before 6.0 could hang if the client disconnected then.
 		request = `{"execute":"qmp_capabilities","arguments":{"enable":["oob"]},"id":"` + id + `"}`
 	}
 	if _, err := io.WriteString(c.conn, request+"\n"); err != nil {
@@ -86,8 +86,8 @@ func (c *Client) handshake() error {
 	return nil
 }
 
-// expect reads on to the message wanted. In between there may be what an earlier
-// client left: the reply to its last command, events.
+// expect reads until the wanted message arrives. It skips events and replies left over from an
+// earlier client.
 func (c *Client) expect(wanted func(*message) bool) (message, error) {
 	for range maxStray {
 		m, err := c.in.next()
@@ -104,10 +104,10 @@ func (c *Client) expect(wanted func(*message) bool) (message, error) {
 	return message{}, ErrNotQMP
 }
 
-// newPrefix makes the ids of a connection differ from those of every other one:
-// QEMU gives the reply to a command of a client that has left to the next one.
+// newIDPrefix returns a random prefix that makes command IDs unique across connections. QEMU sends
+// the reply for a disconnected client to the next client.
 func newPrefix() string {
 	var b [6]byte
-	_, _ = rand.Read(b[:]) // never fails, by its documentation
+	_, _ = rand.Read(b[:]) // documented never to fail
 	return fmt.Sprintf("%x-", b)
 }

@@ -1,50 +1,48 @@
-// Package qmp is our transport to QEMU's monitor (QMP over a unix socket) and
-// thin typed functions for the commands the product uses.
+// Package qmp is a client for the QEMU Machine Protocol over a unix socket, with thin typed
+// wrappers for the commands that vmctl uses.
 //
-// It speaks go-qemu's words (qmp.Command) but not through its SocketMonitor, which
-// has no deadlines, breaks at replies over 64 KiB, stands still at an unread event
-// and loses the class of errors.
+// It uses go-qemu's qmp.Command type but not its SocketMonitor, which has no deadlines, fails on
+// replies over 64 KiB, blocks on unread events and drops the error class.
 //
-// It must not know about guests' specs, checkpoints, leases, peers or policy: a
-// function here sends one command, or the few that only make sense together.
+// The package must not know about guest specs, checkpoints, leases, peers or policy. Each function
+// sends one command, or a few that only make sense together.
 //
 // # Invariants
 //
-//   - One goroutine reads the socket and one writes it. A reply is matched by
-//     its id, which no other connection to the same QEMU uses: a reply that comes
-//     after its caller gave up, or that belongs to an earlier client, is dropped.
-//   - QEMU has at most one command of ours at a time. It would run them one
-//     after the other anyway; held back here, a command whose caller gives up is
-//     never carried out later, and a passed file cannot be mixed up with another's.
-//   - Every call ends with its context, whatever QEMU does. It ends at once with
+//   - One goroutine reads the socket and one writes it. Replies are matched by an ID that no other
+//     connection to the same QEMU uses. A reply is dropped if its caller has given up or it belongs
+//     to an earlier client.
+//   - At most one command is outstanding. QEMU would run commands sequentially anyway. Queueing
+//     them in the client ensures that a command canceled in the queue never runs, and that passed
+//     files cannot be mixed up.
+//   - Every call returns when its context ends, whatever QEMU does, and fails immediately with
 //     ErrClosed when QEMU dies.
-//   - An unread event blocks nobody. Each subscriber has a bounded queue; what
-//     does not fit is counted and reported in place (EventsDropped).
-//   - After Close no goroutine of the Client is left.
+//   - Unread events never block the client. Each subscriber has a bounded queue, and an
+//     EventsDropped event takes the place of those that overflow.
+//   - No goroutine of a Client outlives Close.
 //
-// # What the command's error says
+// # Command errors
 //
-//	errors.Is(err, ErrNotSent)   QEMU has never seen the command
-//	errors.As(err, **Error)      QEMU refused it: class and description
-//	errors.Is(err, ErrClosed)    the connection is gone; outcome unknown unless ErrNotSent
-//	context.DeadlineExceeded     and not ErrNotSent: QEMU may still carry it out
+//	errors.Is(err, ErrNotSent)   QEMU never received the command
+//	errors.As(err, **Error)      QEMU rejected it, with a class and description
+//	errors.Is(err, ErrClosed)    the connection is closed; outcome unknown unless ErrNotSent
+//	context.DeadlineExceeded     without ErrNotSent, QEMU may still execute it
 //
 // # One client per socket
 //
-// QEMU serves one client on a monitor socket. A second one connects, but gets no
-// greeting until the first has left: Dial then ends with its context. The same
-// happens while QEMU's main loop hangs in a command of an earlier client.
+// QEMU serves one client per monitor socket. A second client can connect but gets no greeting until
+// the first disconnects, so Dial blocks until its context ends. The same happens while QEMU's main
+// loop is stuck in an earlier client's command.
 //
 // # Files and device state (measured with QEMU 7.2.22)
 //
-//   - QEMU takes a file of an fdset only if its access mode is exactly the one
-//     it wants: write-only for a save. A memfd (read-write) is reopened.
-//   - It truncates the file at each save but writes on at the file's offset:
-//     a reused file must be set back to 0, or the next state starts behind a
-//     hole. A pipe is refused, as it cannot be truncated.
-//   - An fdset removed while the guest is stopped is only marked; its file
-//     stays open in QEMU. A second remove-fd after "cont" does close it, as does
-//     the end of the last monitor connection (of any socket) of a running guest.
-//   - A saved state is loaded from a pipe: newer versions refuse files for some
-//     streams. QEMU 7.2 exits when it cannot load the state.
+//   - QEMU uses a file from an fdset only if the access mode matches exactly, which is write-only
+//     for a save. A memfd is read-write and must be reopened.
+//   - Each save truncates the file but writes at the current offset. A reused file must be rewound,
+//     or the next state starts after a hole. Pipes are rejected because they cannot be truncated.
+//   - Removing an fdset while the guest is stopped only marks it, and the file stays open in QEMU.
+//     A second remove-fd after "cont" closes it, as does closing the last monitor connection (on
+//     any socket) while the guest runs.
+//   - A saved state is loaded through a pipe, because newer versions reject regular files for some
+//     streams. QEMU 7.2 exits if it cannot load the state.
 package qmp

@@ -7,32 +7,31 @@ import (
 )
 
 var (
-	// ErrClosed says that the connection is gone: QEMU ended, or either side
-	// closed it.
+	// ErrClosed means that QEMU has exited or either side closed the connection.
 	ErrClosed = errors.New("QMP connection closed")
-	// ErrNotQMP says that what listens on the socket does not greet like QEMU.
+	// ErrNotQMP means that the listener on the socket did not send a QMP greeting.
 	ErrNotQMP = errors.New("not a QMP socket")
-	// ErrProtocol says that QEMU sent something that is not QMP. The connection
-	// is closed then, so it comes together with ErrClosed.
+	// ErrProtocol means that QEMU sent invalid QMP. The connection is then closed, so the error
+	// also wraps ErrClosed.
 	ErrProtocol = errors.New("QMP protocol violated")
-	// ErrNotSent comes with the reason: QEMU has not seen the command.
+	// ErrNotSent means that QEMU never received the command. The error also wraps the cause.
 	ErrNotSent = errors.New("not sent")
-	// ErrEventsDropped says that the event waited for may have been among those
-	// that did not fit the subscriber's queue.
+	// ErrEventsDropped means that the subscriber's queue overflowed and the awaited event may have
+	// been lost.
 	ErrEventsDropped = errors.New("QMP events were dropped")
 )
 
-// Error classes of QEMU; there are more.
+// A subset of QEMU's error classes.
 const (
 	ClassGeneric         = "GenericError"
 	ClassCommandNotFound = "CommandNotFound"
 )
 
-// Error is QEMU's answer that it did not do what it was asked.
+// Error is an error reply from QEMU.
 type Error struct {
 	Command     string
-	Class       string // one of QEMU's classes, mostly ClassGeneric
-	Description string // QEMU's own words, for people
+	Class       string // QEMU's error class, usually ClassGeneric
+	Description string // QEMU's human-readable message
 }
 
 func (e *Error) Error() string {
@@ -42,7 +41,7 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("QEMU refused %s: %s (%s)", e.Command, e.Description, e.Class)
 }
 
-// gaveUp is the error of a command whose context ended first.
+// canceledError returns the error for a command whose context ended before the reply arrived.
 func gaveUp(ctx context.Context, command string, sent bool) error {
 	if !sent {
 		return fmt.Errorf("qmp: %s: %w, its turn did not come in time: %w", command, ErrNotSent, ctx.Err())

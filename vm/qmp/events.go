@@ -8,31 +8,31 @@ import (
 	"time"
 )
 
-// EventsDropped is the name of an event that QEMU did not send: in its place
-// Dropped events are missing. What was learned from events must be asked anew.
+// EventsDropped names a synthetic event that takes the place of Event.Dropped lost events. A
+// subscriber that receives it must query any state that it derived from events.
 const EventsDropped = "VMCTL_EVENTS_DROPPED"
 
-// A subscriber that does not read keeps at most this many events and bytes; the
-// oldest go first. A mirror with on-target-error=ignore makes 40000 a second.
+// Limits of a subscriber's queue. On overflow the oldest events are dropped. A mirror job with
+// on-target-error=ignore can emit 40,000 events per second.
 const (
 	maxQueued      = 8192
 	maxQueuedBytes = 4 << 20
 )
 
-// Event is something QEMU reports by itself.
+// Event is an asynchronous QMP event.
 type Event struct {
 	Name    string
-	Data    json.RawMessage // nil if the event has none; not to be modified
+	Data    json.RawMessage // nil if the event has no data; must not be modified
 	Time    time.Time       // QEMU's wall clock
-	Dropped int             // only with EventsDropped
+	Dropped int             // number of lost events; set only for EventsDropped
 }
 
-// Events subscribes to all events from now on. Subscribe before the command
-// whose events are wanted; an event may arrive after the reply to a later command.
+// Events subscribes to all future events. Subscribe before sending the command whose events are
+// needed. An event may arrive after the reply to a later command.
 //
-// The channel is closed after cancel, after Close, and, once everything queued
-// was read, when the connection is lost. cancel may be called more than once and
-// must be called if the channel is not read to its end.
+// The channel is closed by cancel and by Close. If the connection is lost, the channel is closed
+// after all queued events have been read. cancel is idempotent and must be called unless the
+// channel is read until it closes.
 func (c *Client) Events() (ch <-chan Event, cancel func()) {
 	s := &subscriber{ch: make(chan Event), wake: make(chan struct{}, 1), stop: make(chan struct{})}
 	c.mu.Lock()
@@ -59,7 +59,7 @@ func (c *Client) publish(e Event) {
 	}
 }
 
-// subscriber is the queue between the reader and one consumer.
+// subscriber queues events between the reader goroutine and one consumer.
 type subscriber struct {
 	ch   chan Event
 	wake chan struct{}
@@ -69,7 +69,7 @@ type subscriber struct {
 	queue    []Event
 	bytes    int
 	dropped  int
-	finished bool // nothing will be added
+	finished bool // no more events will be added
 }
 
 func (s *subscriber) add(e Event) {
@@ -100,7 +100,7 @@ func (s *subscriber) signal() {
 	}
 }
 
-// take returns what has gathered, with the mark of what is missing in front.
+// drain empties the queue and returns its events, preceded by EventsDropped if any were lost.
 func (s *subscriber) take() (batch []Event, finished bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,7 +112,7 @@ func (s *subscriber) take() (batch []Event, finished bool) {
 	return batch, s.finished
 }
 
-// pump hands the queue to the consumer. It ends with the subscription.
+// pump forwards queued events to the consumer until the subscription ends.
 func (s *subscriber) pump(quit <-chan struct{}) {
 	defer close(s.ch)
 	for {
@@ -142,9 +142,8 @@ func (s *subscriber) pump(quit <-chan struct{}) {
 	}
 }
 
-// WaitEvent reads ch until match accepts an event. It fails with ErrClosed when
-// the connection ends and with ErrEventsDropped when the event may be among lost
-// ones, unless match accepts that mark.
+// WaitEvent reads ch until match accepts an event. It fails with ErrClosed if the channel closes,
+// and with ErrEventsDropped if events were lost, unless match accepts the EventsDropped event.
 func WaitEvent(ctx context.Context, ch <-chan Event, match func(Event) bool) (Event, error) {
 	for {
 		select {
@@ -163,7 +162,7 @@ func WaitEvent(ctx context.Context, ch <-chan Event, match func(Event) bool) (Ev
 	}
 }
 
-// Named matches an event by its name.
+// MatchEvent returns a WaitEvent predicate that matches events by name.
 func Named(name string) func(Event) bool {
 	return func(e Event) bool { return e.Name == name }
 }

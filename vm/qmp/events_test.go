@@ -13,7 +13,7 @@ import (
 
 type number struct{ N int }
 
-// flood lets the fake send n events and answer after them.
+// flood adds a "flood" command that emits n events before it replies.
 func flood(s *qmptest.Server, n int, padding string) {
 	s.Handle("flood", func(call *qmptest.Call) (any, error) {
 		for i := range n {
@@ -23,8 +23,7 @@ func flood(s *qmptest.Server, n int, padding string) {
 	})
 }
 
-// A subscriber that never reads costs nobody else anything, and learns what it
-// missed.
+// A subscriber that does not read delays no other subscriber, and is told how many events it lost.
 func TestUnreadSubscriber(t *testing.T) {
 	for name, test := range map[string]struct {
 		events  int
@@ -44,7 +43,7 @@ func TestUnreadSubscriber(t *testing.T) {
 			var wait sync.WaitGroup
 			wait.Go(func() {
 				for e := range keen {
-					if e.Name == qmp.EventsDropped { // on a slow machine
+					if e.Name == qmp.EventsDropped { // possible on a slow machine
 						keenSaw += e.Dropped
 						continue
 					}
@@ -105,7 +104,7 @@ func TestWaitEvent(t *testing.T) {
 	stop()
 	_, err = qmp.WaitEvent(canceled, events, qmp.Named("C"))
 	wantError(t, err, context.Canceled)
-	// What may have been lost is not waited for in vain.
+	// WaitEvent fails instead of waiting for an event that may have been dropped.
 	check(t, c.Execute(ctx, "flood", nil, nil))
 	_, err = qmp.WaitEvent(ctx, events, qmp.Named("C"))
 	wantError(t, err, qmp.ErrEventsDropped)
@@ -114,7 +113,7 @@ func TestWaitEvent(t *testing.T) {
 	wantError(t, err, qmp.ErrClosed)
 }
 
-// What QEMU said last can be read after its end; Close throws it away.
+// Queued events stay readable after QEMU exits, but Close discards them.
 func TestEventsAtTheEnd(t *testing.T) {
 	s := script(t)
 	c := dial(t, s.Path())

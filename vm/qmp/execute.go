@@ -11,12 +11,12 @@ import (
 	goqemu "github.com/digitalocean/go-qemu/qmp"
 )
 
-// Executor runs commands. Client is one.
+// Executor runs QMP commands. Client implements it.
 type Executor interface {
 	Execute(ctx context.Context, command string, args, reply any) error
 }
 
-// FileExecutor also passes files.
+// FileExecutor is an Executor that can also pass file descriptors to QEMU.
 type FileExecutor interface {
 	Executor
 	ExecuteWithFile(ctx context.Context, command string, args, reply any, f *os.File) error
@@ -24,19 +24,19 @@ type FileExecutor interface {
 
 var _ FileExecutor = (*Client)(nil)
 
-// Execute runs a command and decodes what it returns into reply. args is
-// anything that encodes to a JSON object, or nil; reply is a pointer, or nil.
-// Numbers decoded into an any are json.Number, so they keep every digit.
+// Execute runs a command and decodes its return value into reply. args must be nil or encode to a
+// JSON object, and reply must be nil or a pointer. Numbers decoded into an any become json.Number,
+// so they keep their precision.
 //
-// One command runs at a time; others wait their turn, each no longer than its
-// ctx. Package doc lists the errors.
+// Commands run one at a time, and each waits for its turn until its ctx ends. The package comment
+// lists the errors.
 func (c *Client) Execute(ctx context.Context, command string, args, reply any) error {
 	return c.run(ctx, order{command: command, args: args}, reply)
 }
 
-// ExecuteWithFile is Execute with a file for QEMU (add-fd, getfd). QEMU gets its
-// own descriptor of the same open file: offset and flags are shared. f stays the
-// caller's and may be closed as soon as this returns.
+// ExecuteWithFile is like Execute but passes f to QEMU, for add-fd and getfd. QEMU gets a duplicate
+// descriptor that shares f's offset and flags. The caller keeps ownership of f and may close it
+// once the call returns.
 func (c *Client) ExecuteWithFile(ctx context.Context, command string, args, reply any, f *os.File) error {
 	own, err := duplicate(f)
 	if err != nil {
@@ -45,7 +45,7 @@ func (c *Client) ExecuteWithFile(ctx context.Context, command string, args, repl
 	return c.run(ctx, order{command: command, args: args, file: own}, reply)
 }
 
-// order is a command as the caller gave it. run closes the file.
+// commandRequest is a command before encoding. run takes ownership of the file.
 type order struct {
 	command string
 	args    any
@@ -75,7 +75,7 @@ func decodeReply(data json.RawMessage, reply any) error {
 	return exact.Decode(reply)
 }
 
-// roundTrip sends a command and waits for its answer, which may be an error.
+// roundTrip sends a command and returns its reply, which may be an error reply.
 func (c *Client) roundTrip(ctx context.Context, o order) (message, error) {
 	handed := false
 	defer func() {
@@ -100,7 +100,7 @@ func (c *Client) roundTrip(ctx context.Context, o order) (message, error) {
 	return c.await(ctx, k)
 }
 
-// handOver takes the turn and gives the command to the writer.
+// enqueue waits until no command is outstanding and passes the command to the writer goroutine.
 func (c *Client) handOver(ctx context.Context, k *call, p packet) error {
 	if ctx.Err() != nil {
 		return gaveUp(ctx, k.command, false)
@@ -130,7 +130,7 @@ func (c *Client) await(ctx context.Context, k *call) (message, error) {
 	case <-ctx.Done():
 	case <-c.done:
 	}
-	// A reply that is there wins: "quit" answers and then hangs up.
+	// Prefer a reply that has already arrived: "quit" replies and then closes the connection.
 	c.mu.Lock()
 	k.left = true
 	c.mu.Unlock()

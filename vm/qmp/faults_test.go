@@ -17,7 +17,7 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// The tests of this file need a QEMU that misbehaves, so only the fake has them.
+// The tests in this file need a misbehaving QEMU, so they run only against the fake.
 
 func script(t *testing.T) *qmptest.Server {
 	t.Helper()
@@ -70,7 +70,7 @@ func TestDialFailures(t *testing.T) {
 	})
 }
 
-// An earlier client's reply and events may come before the greeting.
+// Dial skips replies and events for an earlier client that arrive before the greeting.
 func TestDialSkipsWhatAnEarlierClientLeft(t *testing.T) {
 	s := qmptest.New(t)
 	s.Greeting = `{"return": {"status": "wrong"}, "id": "1"}` + "\r\n" + `{"event": "STOP"}` +
@@ -84,7 +84,7 @@ func TestDialSkipsWhatAnEarlierClientLeft(t *testing.T) {
 	}
 }
 
-// A command that hangs holds the others back: who gives up has sent nothing.
+// While one command hangs, later commands stay queued, and those that time out are never sent.
 func TestHangingCommandHoldsOthersBack(t *testing.T) {
 	s := script(t)
 	free := make(chan struct{})
@@ -101,7 +101,7 @@ func TestHangingCommandHoldsOthersBack(t *testing.T) {
 	stopped := make(chan error, 1)
 	go func() { stopped <- qmp.Stop(ctx, c) }()
 	waitFor(t, "stop", func() bool { return len(s.Calls("stop")) == 1 })
-	for range 20 { // more than QEMU reads ahead
+	for range 20 { // more than QEMU's read-ahead queue
 		wantError(t, c.Execute(within(t, time.Millisecond), "query-version", nil, nil), qmp.ErrNotSent)
 	}
 	close(free)
@@ -134,7 +134,7 @@ func TestHugeReplyAndExactNumbers(t *testing.T) {
 	}
 	check(t, c.Execute(ctx, "numbers", nil, nil))
 	wantError(t, c.Execute(ctx, "numbers", make(chan int), nil), qmp.ErrNotSent)
-	check(t, c.Execute(ctx, "numbers", nil, nil)) // the turn was given back
+	check(t, c.Execute(ctx, "numbers", nil, nil)) // the failed call released the slot
 }
 
 func TestNotQMPAnyMore(t *testing.T) {
@@ -174,7 +174,7 @@ func TestNotQMPAnyMore(t *testing.T) {
 	})
 }
 
-// Close ends calls that wait, in whatever place.
+// Close fails both outstanding and queued calls.
 func TestCloseWakesCalls(t *testing.T) {
 	s := script(t)
 	s.Handle("stop", func(call *qmptest.Call) (any, error) {
@@ -183,7 +183,7 @@ func TestCloseWakesCalls(t *testing.T) {
 	})
 	c := dial(t, s.Path())
 	results := make(chan error, 3)
-	for range 3 { // one at QEMU, two in line
+	for range 3 { // one outstanding, two queued
 		go func() { results <- qmp.Stop(context.Background(), c) }()
 	}
 	waitFor(t, "stop", func() bool { return len(s.Calls("stop")) == 1 })
@@ -195,8 +195,7 @@ func TestCloseWakesCalls(t *testing.T) {
 	wantError(t, c.Err(), qmp.ErrClosed)
 }
 
-// A QEMU that does not read blocks neither the caller nor Close, however large
-// the command.
+// A QEMU that does not read blocks neither the caller nor Close, even for a large command.
 func TestBlockedWriter(t *testing.T) {
 	s := script(t)
 	c := dial(t, s.Path())

@@ -8,13 +8,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// stateOpaque marks our fdsets in QEMU, for RemoveStaleFDs.
+// stateOpaque tags this package's fdsets in QEMU, so that RemoveStaleFDs can find them.
 const stateOpaque = "vmctl-state"
 
-// fdset is the path under which QEMU opens a file of the set.
+// fdsetPath returns the path under which QEMU opens a file from an fdset.
 func fdset(id int64) string { return fmt.Sprintf("/dev/fdset/%d", id) }
 
-// addFD gives f to QEMU in a set of its own.
+// addFD passes f to QEMU in a new fdset and returns the set's ID.
 func addFD(ctx context.Context, c FileExecutor, f *os.File) (set int64, err error) {
 	var added struct {
 		Set int64 `json:"fdset-id"`
@@ -26,18 +26,17 @@ func addFD(ctx context.Context, c FileExecutor, f *os.File) (set int64, err erro
 	return added.Set, err
 }
 
-// removeFD closes QEMU's side of a file. Call it
-// after "cont": QEMU 7.2 closes nothing while the guest is stopped, though it
-// answers yes. Calling it again then does help.
+// removeFD closes QEMU's descriptors in an fdset. Call it after "cont": while the guest is stopped,
+// QEMU 7.2 reports success but closes nothing. Calling it again later works.
 func removeFD(ctx context.Context, c Executor, set int64) error {
 	return c.Execute(ctx, "remove-fd", struct {
 		Set int64 `json:"fdset-id"`
 	}{set}, nil)
 }
 
-// RemoveStaleFDs removes all fdsets this package has made in QEMU, on this
-// connection or an earlier one, and tells how many. For an adopted guest: call it
-// while the guest runs and no StateFile is in use.
+// RemoveStaleFDs removes all fdsets that this package created in QEMU, on any connection, and
+// returns their number. Use it after adopting a guest, while the guest is running and no StateFile
+// is in use.
 func RemoveStaleFDs(ctx context.Context, c Executor) (int, error) {
 	var sets []struct {
 		Set int64 `json:"fdset-id"`
@@ -61,8 +60,8 @@ func RemoveStaleFDs(ctx context.Context, c Executor) (int, error) {
 	return removed, nil
 }
 
-// writeOnly opens the file behind f once more: write-only, as QEMU insists, at
-// offset 0, with an offset of its own.
+// reopenWriteOnly reopens f write-only, as QEMU requires, with an independent offset that starts at
+// 0.
 func writeOnly(f *os.File) (*os.File, error) {
 	own, err := duplicate(f)
 	if err != nil {

@@ -6,19 +6,20 @@ import (
 	"fmt"
 )
 
-// Filter hands what a network card sends to somebody else, who gives back what may leave.
+// NetFilter redirects the frames that a NIC sends to another process, which sends back those that
+// may leave the host. It is the QEMU side of output buffering.
 type Filter struct {
-	Name   string // of the filter
-	Netdev string // the card's backend
-	Out    string // unix socket on which QEMU gives each frame
-	In     string // and takes it back
+	Name   string // prefix of the QEMU object and chardev IDs
+	Netdev string // ID of the NIC's backend
+	Out    string // unix socket on which QEMU emits each frame
+	In     string // unix socket on which QEMU reinjects frames
 }
 
-// channels are the names of the filter's connections.
+// chardevIDs returns the IDs of the filter's two chardevs.
 func (f Filter) channels() (out, in string) { return f.Name + "-out", f.Name + "-in" }
 
-// Listen has QEMU wait on the filter's sockets. Nothing is filtered yet. It does nothing if
-// the filter or its sockets are there.
+// Listen makes QEMU listen on the filter's sockets, without filtering yet. Sockets that already
+// exist are left alone.
 func (f Filter) Listen(ctx context.Context, c Executor) error {
 	there, err := list(ctx, c, "/chardevs")
 	if err != nil {
@@ -42,12 +43,12 @@ func (f Filter) Listen(ctx context.Context, c Executor) error {
 	return nil
 }
 
-// ways are the names of QEMU's two filters: one gives away all that the card sends, one
-// takes back what may leave.
+// redirectorIDs returns the IDs of the two filter-redirector objects. One diverts all frames from
+// the NIC, and the other injects the released frames.
 func (f Filter) ways() (give, take string) { return f.Name + "-give", f.Name + "-take" }
 
-// Add begins to filter. While nobody is connected to the filter's sockets the card's frames
-// are dropped; who connects again calls Add again.
+// Add starts filtering. While nothing is connected to the filter's sockets, the NIC's frames are
+// dropped. Call Add again after reconnecting.
 func (f Filter) Add(ctx context.Context, c Executor) error {
 	there, err := list(ctx, c, "/objects")
 	if err != nil {
@@ -55,8 +56,8 @@ func (f Filter) Add(ctx context.Context, c Executor) error {
 	}
 	out, in := f.channels()
 	give, take := f.ways()
-	// The one that takes back does not hear a second connection, so it is made anew. A card's
-	// frames come from the tail of the list of filters: never past the one that gives away.
+	// The injecting redirector ignores a second connection, so it is recreated. A NIC's frames
+	// traverse the filter list from the tail, so they cannot bypass the diverting redirector.
 	if there[take] {
 		if err := c.Execute(ctx, "object-del", map[string]any{"id": take}, nil); err != nil {
 			return err
@@ -71,12 +72,12 @@ func (f Filter) Add(ctx context.Context, c Executor) error {
 func (f Filter) redirect(ctx context.Context, c Executor, name, way, channel, position string) error {
 	return c.Execute(ctx, "object-add", map[string]any{
 		"qom-type": "filter-redirector", "id": name, "netdev": f.Netdev,
-		"queue": "rx", // of the backend: what it gets from the card
+		"queue": "rx", // from the backend's view: frames sent by the NIC
 		way:     channel, "position": position, "vnet_hdr_support": true,
 	}, nil)
 }
 
-// Remove takes the filter and its sockets away, as far as they are there.
+// Remove deletes whichever of the filter's redirectors and sockets exist.
 func (f Filter) Remove(ctx context.Context, c Executor) error {
 	give, take := f.ways()
 	out, in := f.channels()
@@ -98,7 +99,7 @@ func (f Filter) Remove(ctx context.Context, c Executor) error {
 	return failed
 }
 
-// list are the names of what is at a place of QEMU's tree of objects.
+// qomList returns the set of names below a path in the QOM tree.
 func list(ctx context.Context, c Executor, path string) (map[string]bool, error) {
 	var found []struct {
 		Name string `json:"name"`

@@ -10,22 +10,22 @@ import (
 )
 
 const (
-	// maxState bounds a device state, in bytes. A usual one has 130 KB; one with
-	// video memory 20 MB.
+	// maxStateSize limits the size of a device state. A typical state is 130 KB, or 20 MB with
+	// video memory.
 	maxState = 256 << 20
-	// loadPoll is how often the end of a load is looked for. QEMU sends no event
-	// for it by default.
+	// loadPollInterval is how often to check whether a load has finished. By default QEMU sends no
+	// event for that.
 	loadPoll = time.Millisecond
 
 	incomingName = "vmctl-incoming"
 )
 
-// LoadDeviceState loads a saved state into a QEMU started with the same options
-// and "-incoming defer -S", and returns once it can be continued (Cont). The whole
-// of blob is read before QEMU is touched.
+// LoadDeviceState loads a saved device state into a QEMU that was started with the same options
+// plus "-incoming defer -S". It returns once the guest can be resumed with Cont. All of blob is
+// read before any command is sent.
 //
-// When QEMU cannot load the state, it is of no further use: QEMU 7.2 ends
-// (ErrClosed), newer ones may stay in the state "inmigrate".
+// A QEMU that fails to load the state is unusable. QEMU 7.2 exits (ErrClosed), and newer versions
+// may stay in the "inmigrate" state.
 func LoadDeviceState(ctx context.Context, c FileExecutor, blob io.Reader) error {
 	state, err := io.ReadAll(io.LimitReader(blob, maxState+1))
 	switch {
@@ -43,7 +43,7 @@ func LoadDeviceState(ctx context.Context, c FileExecutor, blob io.Reader) error 
 	}
 	defer r.Close()
 
-	// The feeder must not outlive this call. Closing the pipe's end unblocks it.
+	// The writer goroutine must not outlive this call. Closing the pipe unblocks it.
 	fed := make(chan error, 1)
 	go func() {
 		_, err := w.Write(state)
@@ -53,8 +53,8 @@ func LoadDeviceState(ctx context.Context, c FileExecutor, blob io.Reader) error 
 	err = load(ctx, c, r)
 	_, _ = r.Close(), w.Close()
 	if feedErr := <-fed; err == nil && feedErr != nil {
-		// QEMU reads to the end of the state, not of the pipe: bytes left
-		// over were no part of it.
+		// QEMU stops reading at the end of the state, so a write error means that blob had trailing
+		// bytes.
 		err = fmt.Errorf("qmp: QEMU did not take the whole device state: %w", feedErr)
 	}
 	return err
@@ -89,7 +89,8 @@ func load(ctx context.Context, c FileExecutor, r *os.File) error {
 	}
 }
 
-// loaded looks whether the load is over, and asks for the reason if it failed.
+// isLoaded reports whether the load has finished. If the load failed, the error includes QEMU's
+// reason.
 func loaded(ctx context.Context, c Executor) (bool, error) {
 	status, err := QueryStatus(ctx, c)
 	if err != nil {

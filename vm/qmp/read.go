@@ -6,7 +6,7 @@ import (
 	"io"
 )
 
-// read is the goroutine that owns the receiving side.
+// readLoop is the only reader of the connection after the handshake.
 func (c *Client) read() {
 	for {
 		m, err := c.in.next()
@@ -20,7 +20,7 @@ func (c *Client) read() {
 	}
 }
 
-// lost words the end of the connection.
+// closedError wraps a read error in ErrClosed.
 func lost(err error) error {
 	switch {
 	case errors.Is(err, ErrProtocol):
@@ -43,9 +43,8 @@ func (c *Client) take(m message) error {
 	return nil
 }
 
-// takeReply gives a reply to its caller. An error without an id means that QEMU
-// did not understand our bytes: which command it belongs to is not known, so
-// nothing on this connection can be trusted any more.
+// deliverReply passes a reply to its caller. A reply without an ID is fatal: it means that QEMU
+// could not parse a command, and the remaining replies can no longer be matched reliably.
 func (c *Client) takeReply(m message) error {
 	id := m.id()
 	if id == "" && len(m.ID) == 0 {
@@ -69,7 +68,7 @@ func (c *Client) takeReply(m message) error {
 	call.reply <- m
 	select {
 	case <-c.slot:
-	default: // QEMU answered what it was not asked; the reader must not wait
+	default: // unsolicited reply; the reader must not block
 	}
 	return nil
 }

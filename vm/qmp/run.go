@@ -2,37 +2,36 @@ package qmp
 
 import "context"
 
-// Run states of QEMU that a load is told by; there are more.
+// The QEMU run states that matter when loading a device state. QEMU has more.
 const (
 	StateRunning   = "running"
 	StatePaused    = "paused"
-	StateInMigrate = "inmigrate" // waits for a state, or loads it
+	StateInMigrate = "inmigrate" // waiting for or loading an incoming state
 )
 
-// Status is QEMU's run state. Its words are kept as text: a newer QEMU may have
-// new ones.
+// Status is QEMU's run state. The state is kept as a string, because newer QEMU versions may add
+// states.
 type Status struct {
 	Status  string `json:"status"`
-	Running bool   `json:"running"` // the CPUs run
+	Running bool   `json:"running"` // the vCPUs are running
 }
 
-// QueryStatus asks for the run state.
+// QueryStatus returns QEMU's run state.
 func QueryStatus(ctx context.Context, c Executor) (Status, error) {
 	var s Status
 	err := c.Execute(ctx, "query-status", nil, &s)
 	return s, err
 }
 
-// Stop stops the guest's CPUs and flushes its disks; it returns when both are
-// done. A guest that is stopped already is no error, and is not running after.
-// With a disk that cannot be flushed it hangs until ctx ends.
+// Stop pauses the guest's vCPUs and flushes its disks, and returns when both are done. Stopping a
+// stopped guest is not an error. If a disk cannot be flushed, Stop blocks until ctx ends.
 func Stop(ctx context.Context, c Executor) error { return c.Execute(ctx, "stop", nil, nil) }
 
-// Cont lets a stopped guest run.
+// Cont resumes a stopped guest.
 func Cont(ctx context.Context, c Executor) error { return c.Execute(ctx, "cont", nil, nil) }
 
-// AnnounceSelf has QEMU send, for every network card, packets that tell the
-// switches where the guest's address is now: five, over 0.8 s. It returns at once.
+// AnnounceSelf makes QEMU announce every NIC's MAC address, so that switches learn the guest's new
+// location. QEMU sends five rounds over 0.8 s, but the call returns immediately.
 func AnnounceSelf(ctx context.Context, c Executor) error {
 	return c.Execute(ctx, "announce-self", struct {
 		Initial int `json:"initial"` // ms

@@ -11,14 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNotState says that bytes are not a state saved by QEMU.
+// ErrNotState means that the data is not a device state saved by QEMU.
 var ErrNotState = errors.New("not a QEMU device state")
 
-// stateMagic begins every state and migration stream: "QEVM".
+// stateMagic ("QEVM") starts every device state and migration stream.
 const stateMagic = 0x5145564d
 
-// save writes the state. live must be false: QEMU's default, true, gives up the
-// disks of a stopped guest, and aborts when asked a second time.
+// save writes the device state to an fdset. live must be false: with the default of true, QEMU
+// inactivates the disks of a stopped guest and aborts on the second call.
 func save(ctx context.Context, c Executor, set int64) error {
 	return c.Execute(ctx, "xen-save-devices-state", struct {
 		Filename string `json:"filename"`
@@ -26,20 +26,19 @@ func save(ctx context.Context, c Executor, set int64) error {
 	}{fdset(set), false}, nil)
 }
 
-// StateFile saves the device state of one guest again and again through one
-// memory file, which QEMU keeps open: one command a save, and nothing that could
-// leak. It lives as long as the connection. Not for use by several goroutines at
-// once.
+// StateFile repeatedly saves a guest's device state through one memfd that QEMU keeps open. Each
+// save takes one command and leaks no descriptor. A StateFile is valid for the life of the
+// connection and is not safe for concurrent use.
 type StateFile struct {
 	c     FileExecutor
 	set   int64
 	read  *os.File // the memfd
-	write *os.File // what QEMU has too: the offset is shared
-	// broken: a save was given up, and QEMU may still be writing.
+	write *os.File // shares its offset with QEMU's descriptor
+	// broken means that a save was abandoned and QEMU may still be writing.
 	broken bool
 }
 
-// NewStateFile gives QEMU the file.
+// NewStateFile creates the memfd and passes it to QEMU.
 func NewStateFile(ctx context.Context, c FileExecutor) (*StateFile, error) {
 	s := &StateFile{c: c}
 	if err := s.open(ctx); err != nil {
@@ -68,16 +67,15 @@ func (s *StateFile) open(ctx context.Context) error {
 	return nil
 }
 
-// Save saves the state of the stopped guest and returns it, in buf's memory if
-// that is large enough. After an error that leaves open whether QEMU is still
-// writing, the next Save uses a new file.
+// Save saves and returns the device state of the stopped guest, reusing buf if it is large enough.
+// If an error leaves it unknown whether QEMU is still writing, the next Save uses a new file.
 func (s *StateFile) Save(ctx context.Context, buf []byte) ([]byte, error) {
 	if s.broken {
 		if err := s.renew(ctx); err != nil {
 			return nil, err
 		}
 	}
-	// QEMU truncates, but goes on writing where the last save ended.
+	// QEMU truncates the file but keeps writing at the previous offset.
 	if _, err := s.write.Seek(0, io.SeekStart); err != nil {
 		return nil, fmt.Errorf("qmp: rewind the state file: %w", err)
 	}
@@ -108,8 +106,8 @@ func (s *StateFile) content(buf []byte) ([]byte, error) {
 	return buf, nil
 }
 
-// renew leaves the old file to QEMU. Its removal may not take effect while the
-// guest is stopped; that leaks one file per save given up, until RemoveStaleFDs.
+// replaceFile switches to a new memfd. QEMU may not close the old one while the guest is stopped,
+// so each abandoned save can leak one file until RemoveStaleFDs.
 func (s *StateFile) renew(ctx context.Context) error {
 	read, write, set := s.read, s.write, s.set
 	if err := s.open(ctx); err != nil {
@@ -121,12 +119,12 @@ func (s *StateFile) renew(ctx context.Context) error {
 	return nil
 }
 
-// Close frees the memory here, and QEMU's side of the file if the guest runs.
+// Close closes the memfd. QEMU closes its descriptor only if the guest is running.
 func (s *StateFile) Close(ctx context.Context) error {
 	err := removeFD(ctx, s.c, s.set)
 	_, _ = s.read.Close(), s.write.Close()
 	if errors.Is(err, ErrClosed) {
-		return nil // QEMU's side goes with the connection
+		return nil // QEMU closes its descriptor with the connection
 	}
 	return err
 }

@@ -5,15 +5,16 @@ import (
 	"fmt"
 )
 
-// Signs are what a guest shows of itself without being asked.
+// Activity holds the signs of life that QEMU can observe without the guest's cooperation.
 type Signs struct {
-	// Port: a program in the guest has the port open.
+	// PortOpen means that a program in the guest has the virtio-serial port open.
 	Port bool
-	// Disks is how often the guest has used its disks.
+	// DiskOps is the total number of the guest's reads, writes, flushes and discards.
 	Disks uint64
 }
 
-// Look takes the signs of a guest. port is the name of the character device behind its port.
+// QueryActivity returns a guest's activity. port is the ID of the chardev behind the virtio-serial
+// port to check.
 func Look(ctx context.Context, c Executor, port string) (s Signs, err error) {
 	var ports []struct {
 		Label string `json:"label"`

@@ -16,9 +16,8 @@ import (
 
 const saves = 100
 
-// One file for all saves: QEMU's files do not grow in number, nor the states
-// in size, and each is a whole one. The guest stays stopped half of the time, as
-// one that its user paused does.
+// Repeated saves leak no descriptors in QEMU, and each state is complete and does not grow. For
+// half of the saves the guest stays stopped, as if its user had paused it.
 func TestStateFileLeaksNothing(t *testing.T) {
 	targets(t, func(t *testing.T, start starter) {
 		ctx := background(t)
@@ -57,7 +56,7 @@ func TestStateFileLeaksNothing(t *testing.T) {
 	})
 }
 
-// What earlier connections left is found and removed, once the guest runs.
+// RemoveStaleFDs removes leftover fdsets once the guest runs, and keeps those of others.
 func TestRemoveStaleFDs(t *testing.T) {
 	targets(t, func(t *testing.T, start starter) {
 		ctx := background(t)
@@ -67,7 +66,7 @@ func TestRemoveStaleFDs(t *testing.T) {
 		f, err := os.CreateTemp(t.TempDir(), "")
 		check(t, err)
 		defer f.Close()
-		for range 3 { // agents that were killed
+		for range 3 { // simulate killed agents
 			left, err := qmp.NewStateFile(ctx, c)
 			check(t, err)
 			_, err = left.Save(ctx, nil)
@@ -89,7 +88,7 @@ func TestRemoveStaleFDs(t *testing.T) {
 	})
 }
 
-// A save that was given up may still be written: the next has a file of its own.
+// After an abandoned save, which QEMU may still be writing, the next save uses a new file.
 func TestStateFileAfterGivingUp(t *testing.T) {
 	targets(t, func(t *testing.T, start starter) {
 		ctx := background(t)
@@ -124,7 +123,7 @@ func TestLoadDeviceState(t *testing.T) {
 		state, err := s.Save(ctx, nil)
 		check(t, err)
 
-		// A QEMU that does not wait for a state refuses it, and keeps nothing.
+		// A QEMU that is not waiting for an incoming state rejects the load.
 		err = qmp.LoadDeviceState(ctx, source, bytes.NewReader(state))
 		if !refused(err) {
 			t.Errorf("load into a machine that runs: %v", err)
@@ -133,7 +132,7 @@ func TestLoadDeviceState(t *testing.T) {
 		q := start(t, old.ram)
 		c := dial(t, q.path)
 		before := q.files()
-		// What is no state never reaches it.
+		// Unreadable or invalid data is never sent to QEMU.
 		broken := io.MultiReader(bytes.NewReader(state[:100]), iotest.ErrReader(io.ErrClosedPipe))
 		wantError(t, qmp.LoadDeviceState(ctx, c, broken), io.ErrClosedPipe)
 		wantError(t, qmp.LoadDeviceState(ctx, c, bytes.NewReader(make([]byte, 100))), qmp.ErrNotState)
@@ -159,7 +158,7 @@ func TestLoadDeviceState(t *testing.T) {
 	})
 }
 
-// A state cut short ends QEMU 7.2; the error must say so.
+// A truncated state makes QEMU 7.2 exit, and the error must report that.
 func TestLoadOfTruncatedState(t *testing.T) {
 	targets(t, func(t *testing.T, start starter) {
 		ctx := background(t)

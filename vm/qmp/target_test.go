@@ -18,23 +18,24 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// target is a monitor under the contract: the fake, or QEMU itself.
+// target is the monitor under test: the fake or a real QEMU.
 type target struct {
 	path         string
-	ram          string     // its RAM file; a fake has none
-	files        func() int // open in QEMU
+	ram          string     // RAM file; empty for the fake
+	files        func() int // returns the number of files open in QEMU
 	freeze, thaw func()
 	kill         func()
 }
 
-// starter starts a target; one given ram waits for the state that belongs to it.
+// starter starts a target. Given a RAM file, the target waits for the matching incoming device
+// state.
 type starter func(t *testing.T, ram ...string) target
 
-// targets runs a test against both.
+// forEachTarget runs test against the fake and against a real QEMU.
 func targets(t *testing.T, test func(t *testing.T, start starter)) {
 	for name, start := range map[string]starter{"fake": startFake, "qemu": startQEMU} {
 		t.Run(name, func(t *testing.T) {
-			t.Cleanup(func() { noGoroutines(t) }) // after every other cleanup
+			t.Cleanup(func() { noGoroutines(t) }) // runs after all other cleanups
 			test(t, start)
 		})
 	}
@@ -57,10 +58,10 @@ func startQEMU(t *testing.T, ram ...string) target {
 	return runQEMU(t, filepath.Join(t.TempDir(), "ram"))
 }
 
-// runQEMU starts a machine that is a whole PC without a guest: its firmware runs.
+// runQEMU starts a full PC machine that has firmware but no operating system.
 func runQEMU(t *testing.T, ram string, options ...string) target {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "qmp") // t.TempDir may be too long for a socket
+	dir, err := os.MkdirTemp("", "qmp") // t.TempDir may be too long for a socket path
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +75,7 @@ func runQEMU(t *testing.T, ram string, options ...string) target {
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	// The death signal is tied to the thread that starts QEMU.
+	// The parent-death signal is tied to the thread that starts QEMU.
 	runtime.LockOSThread()
 	t.Cleanup(runtime.UnlockOSThread)
 	if err := cmd.Start(); err != nil {
@@ -107,7 +108,7 @@ func runQEMU(t *testing.T, ram string, options ...string) target {
 	}
 }
 
-// background is a context that ends before the test's own limit.
+// testContext returns a context that expires before the test times out.
 func background(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
@@ -122,7 +123,7 @@ func within(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-// dial connects, until the end of the test.
+// dial returns a client that is closed when the test ends.
 func dial(t *testing.T, path string) *qmp.Client {
 	t.Helper()
 	var c *qmp.Client
@@ -138,8 +139,8 @@ func dial(t *testing.T, path string) *qmp.Client {
 	return c
 }
 
-// noGoroutines fails if a goroutine of the package is left. One that has reported
-// its end may need a moment to be gone.
+// assertNoGoroutines fails if a goroutine of the package is still running. It retries briefly,
+// because a goroutine may take a moment to exit after it signals completion.
 func noGoroutines(t *testing.T) {
 	t.Helper()
 	var left string
@@ -176,7 +177,7 @@ func check(t *testing.T, err error) {
 	}
 }
 
-// refused says whether QEMU has answered that it does not do it.
+// isGenericError reports whether err is a GenericError reply from QEMU.
 func refused(err error) bool {
 	var e *qmp.Error
 	return errors.As(err, &e) && e.Class == qmp.ClassGeneric

@@ -8,19 +8,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// drainTime is how long the reader may still take in what QEMU sent before it
-// stopped listening to us (the reply to "quit", say).
+// drainTimeout is how long the reader keeps reading after a write fails, to receive what QEMU sent
+// last, such as the reply to "quit".
 const drainTime = time.Second
 
-// packet is a command's bytes, and the file that goes with them. The writer
-// closes the file.
+// packet is an encoded command with its optional file. The writer closes the file.
 type packet struct {
 	body []byte
 	file *os.File
 }
 
-// write is the goroutine that owns the sending side. Callers only hand over:
-// half a command cannot be taken back when a context ends.
+// writeLoop is the only writer of the connection after the handshake. Callers do not write
+// themselves, because a partly written command cannot be withdrawn when a context ends.
 func (c *Client) write() {
 	for {
 		select {
@@ -40,8 +39,7 @@ func (c *Client) send(p packet) error {
 	body := p.body
 	if p.file != nil {
 		defer p.file.Close()
-		// The file travels with the first bytes, so QEMU has it before it has
-		// the whole command.
+		// Send the file with the first bytes, so that QEMU has it before the command is complete.
 		n, _, err := c.conn.WriteMsgUnix(body, unix.UnixRights(int(p.file.Fd())), nil)
 		if err != nil {
 			return err
@@ -55,8 +53,8 @@ func (c *Client) send(p packet) error {
 	return err
 }
 
-// duplicate returns a handle of our own on f, whose flags it leaves alone
-// (File.Fd would make the caller's file blocking).
+// duplicate returns a duplicate of f without changing f's flags. File.Fd would put the caller's
+// file into blocking mode.
 func duplicate(f *os.File) (*os.File, error) {
 	raw, err := f.SyscallConn()
 	if err != nil {

@@ -13,31 +13,32 @@ import (
 
 const (
 	messageSize = 32 // struct uffd_msg
-	// After so many faults among 64 neighbouring pages all of them count as dirty: hashing them
-	// costs about as much as those faults did, and the guest does not wait for it.
+	// faultAround is the number of faults after which an entire group of 64 pages is marked dirty.
+	// Hashing the group costs about as much as those faults, and the guest does not wait for
+	// hashing.
 	faultAround = 3
-	// A vCPU waits for every fault, so the handler runs before the agent's other threads. A
-	// real-time priority could livelock with the Go runtime's own spinning.
+	// handlerNice lets the handler run before the agent's other threads, because a vCPU blocks on
+	// every fault. Real-time priority could livelock with the Go runtime's spinning.
 	handlerNice = -19
-	// spareProcessors keep a handler from queueing in the Go scheduler behind goroutines that hash
-	// and compress, which would stall a vCPU for up to 10 ms a page.
+	// spareProcessors is added to GOMAXPROCS so that a handler does not queue behind goroutines
+	// that hash and compress. That would stall a vCPU for up to 10 ms per page.
 	spareProcessors = 8
 )
 
 var addSpareProcessors = sync.OnceFunc(func() { runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + spareProcessors) })
 
-// faultHandler resolves the write faults of Sync mode and remembers their pages.
+// faultHandler resolves write faults in Sync mode and records the dirty pages.
 type faultHandler struct {
 	fd      int
 	stop    int // eventfd
 	mapping Range
 	done    chan struct{}
 
-	// mu makes noting and unprotecting a page one step. Otherwise a page could be unprotected after
-	// Collect has taken it out of the set and protected it.
+	// mu makes recording and unprotecting a page atomic. Otherwise a page could be unprotected
+	// after Collect has removed it from the dirty set and protected it.
 	mu     sync.Mutex
-	dirty  []uint64 // a bit for each page
-	words  []int    // indexes of the words of dirty that are not zero
+	dirty  []uint64 // bitmap, one bit per page
+	words  []int    // indexes of the non-zero words in dirty
 	failed error
 }
 
@@ -57,14 +58,15 @@ func handleFaults(fd int, mapping Range) (*faultHandler, error) {
 			h.mu.Lock()
 			h.failed = err
 			h.mu.Unlock()
-			_ = Release(fd, mapping) // the guest must not wait for a handler that is gone
+			_ = Release(fd, mapping) // the guest must not block on a failed handler
 		}
 	}()
 	return h, nil
 }
 
 func (h *faultHandler) run() error {
-	// The thread stays alive afterwards: children that it has started earlier would die with it.
+	// Unlock on return so that the thread survives. Its exit would kill any child that it spawned
+	// with a parent-death signal.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil && unix.Setpriority(unix.PRIO_PROCESS, 0, handlerNice) == nil {
@@ -109,13 +111,14 @@ func (h *faultHandler) resolve(address uint64) error {
 		}
 	}
 	err := writeProtect(h.fd, open, false)
-	if errors.Is(err, unix.ENOENT) { // the guard has released the range
+	if errors.Is(err, unix.ENOENT) { // the guard has unregistered the range
 		return wake(h.fd, Range{address, pageSize})
 	}
 	return err
 }
 
-// visit passes the dirty pages within r, which is whole chunks, to each. reset empties the set.
+// forEachDirty calls each for every run of dirty pages in r, which must be chunk-aligned. If reset
+// is set, it clears the whole dirty set.
 func (h *faultHandler) visit(r Range, reset bool, each func(Range) error) error {
 	var runs []Range
 	h.mu.Lock()

@@ -15,10 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Inject has a process create a userfaultfd, takes the descriptor away from it and returns it.
-// For Sync the process must have Device open. The process's main thread stops for about a
-// millisecond; no code of it is changed. If the caller dies meanwhile, the process is killed,
-// because its registers would be wrong. Inject never reaps the process.
+// Inject uses ptrace to create a userfaultfd inside process pid, moves the descriptor into the
+// calling process and returns it. For Sync the target must have Device open. The target's main
+// thread stops for about a millisecond, and its code is not modified. If the caller dies during the
+// injection, the target is killed, because its registers would be corrupt. Inject never reaps the
+// target.
 func Inject(pid, pidfd int, mode Mode) (fd int, err error) {
 	defer func() {
 		if err != nil {
@@ -33,7 +34,7 @@ func Inject(pid, pidfd int, mode Mode) (fd int, err error) {
 		}
 		call = []uint64{unix.SYS_IOCTL, device, ioctlNew, unix.O_CLOEXEC}
 	}
-	runtime.LockOSThread() // the tracer is a thread
+	runtime.LockOSThread() // ptrace requests must come from the attaching thread
 	defer runtime.UnlockOSThread()
 	t, err := attach(pid)
 	if err != nil {
@@ -56,7 +57,7 @@ func Inject(pid, pidfd int, mode Mode) (fd int, err error) {
 	return fd, err
 }
 
-// deviceIn finds the number under which a process has Device open.
+// findDeviceFD returns the descriptor number under which a process has Device open.
 func deviceIn(pid int) (uint64, error) {
 	var device, open unix.Stat_t
 	if err := unix.Stat(Device, &device); err != nil {
@@ -76,8 +77,8 @@ type tracee struct {
 	pid         int
 	instruction uint64 // address of a syscall instruction
 	registers   unix.PtraceRegs
-	signals     uint64 // its signal mask
-	moved       bool   // it has left the stop in which it was attached
+	signals     uint64 // saved signal mask
+	moved       bool   // the thread has left its initial stop
 }
 
 const (
@@ -100,7 +101,7 @@ func attach(pid int) (*tracee, error) {
 	if err == nil {
 		err = errors.Join(unix.PtraceGetRegs(pid, &t.registers), t.signalMask(unix.PTRACE_GETSIGMASK, &t.signals))
 	}
-	if err == nil { // a signal handler must not run on the borrowed registers
+	if err == nil { // no signal handler may run with the injected registers
 		all := ^uint64(0)
 		err = t.signalMask(unix.PTRACE_SETSIGMASK, &all)
 	}
@@ -110,7 +111,7 @@ func attach(pid int) (*tracee, error) {
 	return t, nil
 }
 
-// syscallInstruction finds the two bytes of one in the vDSO.
+// syscallInstruction returns the address of a syscall instruction in the process's vDSO.
 func syscallInstruction(pid int) (uint64, error) {
 	areas, err := readAreas(pid)
 	if err != nil {
@@ -132,10 +133,10 @@ func syscallInstruction(pid int) (uint64, error) {
 	return areas[i].start + uint64(at), nil
 }
 
-// syscall runs the thread through one system call and leaves it stopped at the exit.
+// syscall makes the thread execute one system call and leaves it stopped at the syscall exit.
 func (t *tracee) syscall(number, a, b, c uint64) (uint64, error) {
 	r := t.registers
-	// Orig_rax of -1 keeps the kernel from restarting the call that the thread was interrupted in.
+	// Setting Orig_rax to -1 keeps the kernel from restarting the interrupted system call.
 	r.Rip, r.Orig_rax, r.Rax, r.Rdi, r.Rsi, r.Rdx = t.instruction, ^uint64(0), number, a, b, c
 	t.moved = true
 	if err := unix.PtraceSetRegs(t.pid, &r); err != nil {
@@ -162,8 +163,9 @@ func (t *tracee) syscall(number, a, b, c uint64) (uint64, error) {
 	return r.Rax, nil
 }
 
-// pendingSignal is the signal that a stop has intercepted. It is always passed on: the guard's
-// SIGSTOP must freeze the other threads, and the kernel stops this one again when it is detached.
+// pendingSignal returns the signal that a stop intercepted, or 0. The signal must always be
+// forwarded: the guard's SIGSTOP has to freeze the other threads, and the kernel stops this thread
+// again on detach.
 func pendingSignal(status int32) uintptr {
 	if status == stopSyscall || status&stopInterrupt == stopInterrupt {
 		return 0
@@ -171,8 +173,8 @@ func pendingSignal(status int32) uintptr {
 	return uintptr(status)
 }
 
-// detach restores the thread in the kind of stop in which it was attached, because only there
-// the kernel restarts the system call that was interrupted.
+// detach restores the thread and detaches. It first returns the thread to an interrupt stop,
+// because only from there does the kernel restart the interrupted system call.
 func (t *tracee) detach() (err error) {
 	if t.moved {
 		if err = errors.Join(t.ptrace(unix.PTRACE_INTERRUPT, 0), t.ptrace(unix.PTRACE_CONT, 0)); err == nil {
@@ -189,8 +191,8 @@ func (t *tracee) detach() (err error) {
 	return errors.Join(err, t.ptrace(unix.PTRACE_DETACH, 0))
 }
 
-// awaitInterrupt waits for the stop that PTRACE_INTERRUPT has asked for. Any other stop uses up
-// the request, so it is repeated.
+// awaitInterrupt waits for the stop requested by PTRACE_INTERRUPT. Any other stop consumes the
+// request, so it is then sent again.
 func (t *tracee) awaitInterrupt() error {
 	for {
 		status, err := t.wait()

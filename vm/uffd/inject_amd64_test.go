@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// echo is a process that waits in a system call, which an injection interrupts.
+// echoProcess is a process that blocks in a system call, which an injection interrupts.
 type echo struct {
 	*exec.Cmd
 	pidfd int
@@ -77,7 +77,7 @@ func TestInjectLeavesNoTrace(t *testing.T) {
 	})
 }
 
-// The guard may freeze QEMU at any moment of an injection, and QEMU must end up stopped.
+// A SIGSTOP from the guard is not lost, no matter when it arrives during an injection.
 func TestInjectKeepsAFreeze(t *testing.T) {
 	mode, err := Supported()
 	must(t, err)

@@ -9,21 +9,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Mode is how write faults are resolved.
+// Mode selects how write faults are resolved.
 type Mode string
 
-// The modes, best first.
+// The modes, in order of preference.
 const (
 	Async Mode = "uffd-async"
 	Sync  Mode = "uffd-sync"
 )
 
-// Device creates userfaultfds that also handle the kernel's own faults, which Sync needs.
+// Device is the device node for creating userfaultfds that also handle kernel-mode faults, which
+// Sync requires.
 const Device = "/dev/userfaultfd"
 
 const (
 	pageSize   = 4096
-	chunkSize  = 2 << 20 // a transparent huge page
+	chunkSize  = 2 << 20 // size of a transparent huge page
 	chunkPages = chunkSize / pageSize
 )
 
@@ -79,7 +80,7 @@ func ioctl(fd int, name string, request uintptr, argument unsafe.Pointer) (int, 
 	}
 }
 
-// enable completes the handshake that a new userfaultfd needs once.
+// enable performs the UFFDIO_API handshake, which a new userfaultfd needs exactly once.
 func enable(fd int, mode Mode) error {
 	api := struct{ version, features, ioctls uint64 }{version: apiVersion, features: featureShmem}
 	if mode == Async {
@@ -98,8 +99,8 @@ func register(fd int, r Range) error {
 	return err
 }
 
-// Release ends the write protection of a range and wakes the threads that wait in it, which
-// Linux 6.1 and 6.12 do not do by themselves.
+// Release unregisters a range, which ends its write protection. It also wakes the threads blocked
+// in the range, because Linux 6.1 and 6.12 do not.
 func Release(fd int, r Range) error {
 	_, unregistered := ioctl(fd, "UFFDIO_UNREGISTER", ioctlUnregister, unsafe.Pointer(&r))
 	return errors.Join(unregistered, wake(fd, r))
@@ -110,7 +111,8 @@ func wake(fd int, r Range) error {
 	return err
 }
 
-// writeProtect sets or clears the protection. It splits a huge mapping, and clearing wakes the writers.
+// writeProtect sets or clears write protection. It splits huge mappings, and clearing wakes blocked
+// writers.
 func writeProtect(fd int, r Range, on bool) error {
 	argument := struct {
 		Range
@@ -123,19 +125,21 @@ func writeProtect(fd int, r Range, on bool) error {
 	return err
 }
 
-// query selects the pages that have every category of mask, after those of inverted are negated.
+// scanQuery is a PAGEMAP_SCAN filter. It matches pages that have all categories in mask after those
+// in inverted are negated.
 type query struct{ flags, mask, inverted uint64 }
 
 var (
-	// Only this exact query reports a written page that was swapped out on Linux 6.12, and it
-	// is three times as fast as any other.
+	// On Linux 6.12 only this exact query reports written pages that were swapped out. It is also
+	// three times as fast as any other query.
 	writtenPages = query{mask: pageWritten}
-	// Linux 6.12 does not report a written huge page that was swapped out, so a huge page has to
-	// be proven clean.
+	// Linux 6.12 does not report a written huge page that was swapped out, so a huge page counts as
+	// dirty unless this query proves it clean.
 	cleanHugePages = query{mask: pageHuge | pagePresent | pageWritten, inverted: pageWritten}
 	hugePages      = query{mask: pageHuge}
 	trackedPages   = query{mask: pageTracked}
-	// This query keeps a huge mapping whole, but KVM drops its mappings of the entire range.
+	// This query write-protects without splitting a huge mapping, but KVM drops its mappings of the
+	// entire range.
 	protectInPlace = query{flags: scanProtect, mask: pageWritten}
 )
 
@@ -151,7 +155,7 @@ type pagemap struct {
 	regions [512]struct{ start, end, categories uint64 }
 }
 
-// scan visits the matching ranges in rising order. visit must not scan.
+// scan calls visit for each matching range in ascending order. visit must not call scan.
 func (p *pagemap) scan(r Range, q query, visit func(Range) error) error {
 	a := &p.argument
 	for at := r.Start; at < r.end(); {
@@ -167,9 +171,9 @@ func (p *pagemap) scan(r Range, q query, visit func(Range) error) error {
 			if err := visit(Range{region.start, region.end - region.start}); err != nil {
 				return err
 			}
-			next = max(next, region.end) // some kernels report a walk_end that lags
+			next = max(next, region.end) // some kernels report a stale walk_end
 		}
-		if next <= at { // the kernel walks nothing once the address space is gone
+		if next <= at { // the kernel makes no progress once the address space is gone
 			return os.ErrProcessDone
 		}
 		at = next
@@ -177,7 +181,7 @@ func (p *pagemap) scan(r Range, q query, visit func(Range) error) error {
 	return nil
 }
 
-// protected says whether every page of a range of at most one chunk is write-protected.
+// isProtected reports whether all pages in r are write-protected. r must not exceed one chunk.
 func (p *pagemap) protected(r Range) (bool, error) {
 	const uffdWP = 1 << 57
 	entries := make([]byte, r.Length/pageSize*8)

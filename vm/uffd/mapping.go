@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// area is one line of /proc/PID/maps.
+// vma is a virtual memory area: one line of /proc/PID/maps.
 type area struct {
 	start, end, offset uint64
 	permissions        string
@@ -36,8 +36,9 @@ func readAreas(pid int) ([]area, error) {
 	return parseAreas(maps), err
 }
 
-// mappingOf finds the one shared, writable mapping of a file from its first byte on. The kernel
-// may list it in several adjacent pieces. Writes through a second mapping would not be tracked.
+// findMapping returns the single shared, writable mapping of a file, which must start at offset 0.
+// The kernel may list it as several adjacent areas. A second mapping is an error, because writes
+// through it would not be tracked.
 func mappingOf(areas []area, file *unix.Stat_t) (Range, error) {
 	var r Range
 	for _, a := range areas {

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Supported returns the best mode that passes its self-test on this kernel. The kernel's version
-// does not say: distributions backport these features, and containers filter them.
+// SupportedMode returns the best mode that passes its self-test on this kernel. The kernel version
+// is no guide, because distributions backport these features and containers filter them.
 var Supported = sync.OnceValues(func() (Mode, error) {
 	asyncErr := SelfTest(Async)
 	if asyncErr == nil {
@@ -24,7 +24,7 @@ var Supported = sync.OnceValues(func() (Mode, error) {
 	return Sync, nil
 })
 
-// Own creates a userfaultfd of the calling process.
+// Open creates a userfaultfd for the calling process.
 func Own(mode Mode) (*os.File, error) {
 	fd, err := create(mode)
 	if err != nil {
@@ -37,7 +37,7 @@ func Own(mode Mode) (*os.File, error) {
 	return file, nil
 }
 
-// create makes the same system calls as Inject has QEMU make.
+// create makes the same system calls that Inject injects into QEMU.
 func create(mode Mode) (int, error) {
 	number, first, second := uintptr(unix.SYS_USERFAULTFD), uintptr(unix.O_CLOEXEC|userModeOnly), uintptr(0)
 	if mode == Sync {
@@ -55,7 +55,8 @@ func create(mode Mode) (int, error) {
 	return int(fd), nil
 }
 
-// SelfTest tracks a piece of this process's memory and checks that every kind of write is reported.
+// SelfTest tracks a region of this process's memory and checks that every kind of write is
+// reported.
 func SelfTest(mode Mode) error {
 	if err := selfTest(mode); err != nil {
 		return fmt.Errorf("the self-test of %s failed: %w", mode, err)
@@ -65,7 +66,7 @@ func SelfTest(mode Mode) error {
 
 const probeSize = 3 * chunkSize
 
-// probe is the memory that a self-test writes to. It keeps the first error.
+// probe holds the memory that a self-test writes to, and the first error.
 type probe struct {
 	file    *os.File
 	ram     []byte
@@ -93,7 +94,7 @@ func selfTest(mode Mode) (err error) {
 		return err
 	}
 	p.ram = ram
-	// The second chunk becomes a huge page if the kernel has one.
+	// Make the second chunk a huge page, if one is available.
 	p.ram[chunkSize] = 1
 	huge := unix.Madvise(p.ram[chunkSize:], unix.MADV_COLLAPSE) == nil
 	if p.tracker, err = Track(Target{PID: os.Getpid(), RAM: fmt.Sprintf("/proc/self/fd/%d", fd), Mode: mode, Descriptor: descriptor}); err != nil {
@@ -142,7 +143,8 @@ func (p *probe) evict(page int) {
 	_ = unix.Madvise(p.ram[page*pageSize:][:pageSize], unix.MADV_DONTNEED)
 }
 
-// expect checks that Peek and Collect both report these pages, and nothing if there are none.
+// expect checks that both Peek and Collect report the pages in want. If want is empty, they must
+// report nothing.
 func (p *probe) expect(what string, want ...uint64) {
 	peek := func(add func(first, count uint64)) error { return p.tracker.Peek(0, probeSize/pageSize, add) }
 	for _, find := range []func(func(first, count uint64)) error{peek, p.tracker.Collect} {

@@ -11,51 +11,52 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Target is a process and the RAM file that it maps.
+// Target identifies the process and the RAM file to track.
 type Target struct {
 	PID  int
 	RAM  string
 	Mode Mode
-	// Descriptor is a userfaultfd of the process. The Tracker closes it, also if Track fails.
+	// Descriptor is a userfaultfd of the process. The Tracker closes it, even if Track fails.
 	Descriptor *os.File
-	// Supervise tells whoever keeps the descriptor which range to release if this process stalls
-	// or dies; an empty range withdraws that. Only Sync uses it, and it may be nil.
+	// Supervise tells the guard which range to unprotect if this process stalls or dies. An empty
+	// range cancels that. Supervise is used only in Sync mode and may be nil.
 	Supervise func(Range) error
 }
 
-// chunkState is how 2 MiB of RAM are watched.
+// chunkState is how a 2 MiB chunk of RAM is tracked.
 type chunkState uint8
 
 const (
-	// empty: the file had no data here. The chunk is unprotected, and dirty once it has data.
+	// chunkEmpty means that the file had no data here. The chunk is unprotected and becomes dirty
+	// once it has data.
 	empty chunkState = iota
-	// whole: one protected huge page, which is dirty as a whole.
+	// chunkHuge is one protected huge page. Any write dirties the whole chunk.
 	whole
-	// split: 512 pages that are protected one by one.
+	// chunkSplit consists of 512 individually protected pages.
 	split
 )
 
 type chunk struct {
 	state   chunkState
-	writes  uint8  // rounds in which it was dirty as a whole, lately
-	written uint32 // when it was last dirty, in seconds since Track
+	writes  uint8  // recent rounds in which the whole chunk was dirty
+	written uint32 // when the chunk was last dirty, in seconds since Track
 }
 
 const (
-	// splitAfter is in which round of writes a huge page is split. Memory that is written once
-	// and then read, like a page cache, stays in huge pages.
+	// splitAfter is the number of dirty rounds after which a huge page is split. Memory that is
+	// written once and then only read, such as a page cache, stays in huge pages.
 	splitAfter = 3
 	// mergeAfter is how many seconds a split chunk must stay clean to become a huge page again.
 	mergeAfter = 60
-	// A merged chunk has to be read again, so merging is limited to 32 MiB a second.
+	// A merged chunk must be read again, so merging is limited to 32 MiB per second.
 	mergeBatch = 4
 	mergeEvery = 250 * time.Millisecond
-	// mergeRetry is the wait after the kernel had no huge page.
+	// mergeRetryInterval is the delay after the kernel failed to provide a huge page.
 	mergeRetry = 10 * time.Second
 )
 
-// Tracker reports the pages of a RAM file that a process has written. Pages are numbered from the
-// start of the file. It is not safe for concurrent use.
+// Tracker reports the pages of a RAM file that a process has dirtied. Pages are numbered from the
+// start of the file. A Tracker is not safe for concurrent use.
 type Tracker struct {
 	target  Target
 	fd      int
@@ -65,7 +66,7 @@ type Tracker struct {
 	chunks  []chunk
 
 	pagemap *pagemap
-	beats   func()        // ends the heartbeat; Sync only
+	beats   func()        // Sync only
 	faults  *faultHandler // Sync only
 
 	huge      bool // the file system allocates huge pages, and the mapping is aligned for them
@@ -74,7 +75,8 @@ type Tracker struct {
 	nextMerge time.Time
 }
 
-// Track registers the process's mapping. The first Collect reports all memory that has data.
+// Track starts tracking the target's mapping of its RAM file. The first Collect reports all memory
+// that has data.
 func Track(target Target) (_ *Tracker, err error) {
 	t := &Tracker{target: target, fd: int(target.Descriptor.Fd()), pidfd: -1, now: time.Now, started: time.Now()}
 	defer func() {
@@ -85,7 +87,7 @@ func Track(target Target) (_ *Tracker, err error) {
 	if err := t.open(); err != nil {
 		return nil, err
 	}
-	// Registering fails while another userfaultfd has the range, as during a post-copy migration.
+	// Registration fails while another userfaultfd owns the range, as during a post-copy migration.
 	if err := register(t.fd, t.mapping); err != nil {
 		return nil, err
 	}
@@ -102,10 +104,11 @@ func Track(target Target) (_ *Tracker, err error) {
 	return t, nil
 }
 
-// Heartbeat is how often Supervise is repeated.
+// Heartbeat is the interval at which a Tracker repeats Target.Supervise.
 const Heartbeat = time.Second
 
-// beat shows the supervisor that this process is not stalled, until the result is called.
+// startHeartbeat calls Supervise periodically, to show that this process is not stalled, until stop
+// is called.
 func (t *Tracker) beat() (stop func()) {
 	end, done := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -115,7 +118,7 @@ func (t *Tracker) beat() (stop func()) {
 		for {
 			select {
 			case <-ticker.C:
-				_ = t.supervise(t.mapping) // a release is noticed by the next Collect
+				_ = t.supervise(t.mapping) // if the guard releases the range, the next Collect detects it
 			case <-end:
 				return
 			}
@@ -160,13 +163,14 @@ func (t *Tracker) supervise(r Range) error {
 	return t.target.Supervise(r)
 }
 
-// Name is the mode.
+// Name returns the name of the tracking mode.
 func (t *Tracker) Name() string { return string(t.target.Mode) }
 
-// Collect reports the pages that may have been written since the last Collect, and protects them.
+// Collect calls add for the pages that may have been written since the last Collect, and
+// write-protects them again.
 func (t *Tracker) Collect(add func(first, count uint64)) error {
 	err := t.collect(add)
-	if t.faults != nil && errors.Is(err, unix.ENOENT) { // the guard released the range just now
+	if t.faults != nil && errors.Is(err, unix.ENOENT) { // the guard released the range during the call
 		err = t.collect(add)
 	}
 	return t.failure(err)
@@ -202,7 +206,8 @@ func (t *Tracker) collect(add func(first, count uint64)) error {
 	return nil
 }
 
-// Peek reports what Collect would, at least for the pages from first to before end.
+// Peek reports the pages that Collect would report, without protecting them. It covers at least the
+// pages in [first, end).
 func (t *Tracker) Peek(first, end uint64, add func(first, count uint64)) error {
 	if err := t.checkRegistration(); err != nil {
 		return t.failure(err)
@@ -213,8 +218,8 @@ func (t *Tracker) Peek(first, end uint64, add func(first, count uint64)) error {
 		func(c int) { t.report(t.span(c, c+1), add) }))
 }
 
-// checkRegistration starts over if the guard has released the range, which it does in Sync mode
-// when it freezes the guest. Writes since then are unknown, so all memory with data is dirty.
+// checkRegistration registers the range again if the guard has released it, as it does in Sync mode
+// when it freezes the guest. Writes since then are unknown, so all memory with data becomes dirty.
 func (t *Tracker) checkRegistration() error {
 	if t.faults == nil {
 		return nil
@@ -227,7 +232,7 @@ func (t *Tracker) checkRegistration() error {
 	return register(t.fd, t.mapping)
 }
 
-// find visits the dirty pages of split chunks, and the other chunks that are dirty.
+// findDirty calls pages for the dirty pages of split chunks, and dirty for every other dirty chunk.
 func (t *Tracker) find(from, to int, reset bool, pages func(Range) error, dirty func(chunk int)) error {
 	if t.faults != nil {
 		if err := t.faults.visit(t.span(from, to), reset, pages); err != nil {
@@ -256,7 +261,8 @@ func (t *Tracker) find(from, to int, reset bool, pages func(Range) error, dirty 
 	return t.checkAlive()
 }
 
-// checkAlive follows the scans, which succeed and find nothing once the process is exiting.
+// checkAlive fails if the process is exiting. It must follow the scans, which would then succeed
+// and find nothing.
 func (t *Tracker) checkAlive() error {
 	if t.faults != nil {
 		return nil
@@ -297,7 +303,7 @@ func (t *Tracker) findUnclean(first, end int, dirty func(int)) error {
 	return err
 }
 
-// protect write-protects a chunk that is dirty as a whole, and decides how it is watched next.
+// protect write-protects a fully dirty chunk and chooses its next state.
 func (t *Tracker) protect(index int, second uint32) error {
 	c, r := &t.chunks[index], t.span(index, index+1)
 	if second-c.written >= mergeAfter {
@@ -315,11 +321,11 @@ func (t *Tracker) protect(index int, second uint32) error {
 	return writeProtect(t.fd, r, true)
 }
 
-// protectChecked repeats the protection until the page table shows it. Linux 6.1 reports success
-// without protecting anything if a vCPU maps the huge page again while the kernel splits it. Async
-// mode would find such a chunk dirty, but Sync mode would never hear of it again.
+// protectChecked repeats the write protection until the page table confirms it. Linux 6.1 reports
+// success without protecting anything if a vCPU maps the huge page again while the kernel splits
+// it. Async mode would then find the chunk dirty, but Sync mode would miss all further writes.
 func (t *Tracker) protectChecked(r Range) error {
-	t.faults.mu.Lock() // nothing is unprotected meanwhile
+	t.faults.mu.Lock() // keep the handler from unprotecting pages
 	defer t.faults.mu.Unlock()
 	for range 100 {
 		if err := writeProtect(t.fd, r, true); err != nil {
@@ -332,8 +338,8 @@ func (t *Tracker) protectChecked(r Range) error {
 	return errors.New("the kernel does not write-protect the memory")
 }
 
-// mapsHugePage reads one byte through the process first: after a failover, a migration or a restore
-// QEMU has not mapped most of the memory yet.
+// mapsHugePage reports whether the process maps r as one huge page. It first reads a byte through
+// the process, because QEMU has not mapped most memory yet after a failover, migration or restore.
 func (t *Tracker) mapsHugePage(r Range) (huge bool) {
 	if !t.resident(r) {
 		return false
@@ -344,15 +350,16 @@ func (t *Tracker) mapsHugePage(r Range) (huge bool) {
 	return huge && err == nil
 }
 
-// resident says whether all 2 MiB are in memory: none is swapped out, ballooned or untouched.
+// isResident reports whether the whole chunk is in memory, with no page swapped out, ballooned or
+// untouched.
 func (t *Tracker) resident(r Range) bool {
 	var stat unix.Cachestat_t
 	err := unix.Cachestat(uint(t.ram.Fd()), &unix.CachestatRange{Off: r.Start - t.mapping.Start, Len: r.Length}, &stat, 0)
 	return err == nil && stat.Cache == chunkPages
 }
 
-// merge collapses a few quiet chunks into huge pages. The kernel refuses that while they are
-// registered, so they are unwatched for a moment, and the caller reports them as dirty.
+// merge collapses a few idle chunks into huge pages. The kernel refuses that for registered ranges,
+// so the chunks are briefly untracked and the caller must report them as dirty.
 func (t *Tracker) merge(now time.Time, second uint32) (merged []int, err error) {
 	if !t.huge || now.Before(t.nextMerge) {
 		return nil, nil
@@ -385,7 +392,7 @@ func (t *Tracker) merge(now time.Time, second uint32) (merged []int, err error) 
 
 func (t *Tracker) chunkAt(address uint64) int { return int((address - t.mapping.Start) / chunkSize) }
 
-// span is the addresses of the chunks from first to before end.
+// span returns the address range of the chunks in [first, end).
 func (t *Tracker) span(first, end int) Range {
 	from, to := min(uint64(first)*chunkSize, t.mapping.Length), min(uint64(end)*chunkSize, t.mapping.Length)
 	return Range{t.mapping.Start + from, to - from}
@@ -395,7 +402,8 @@ func (t *Tracker) report(r Range, add func(first, count uint64)) {
 	add((r.Start-t.mapping.Start)/pageSize, r.Length/pageSize)
 }
 
-// failure wraps os.ErrProcessDone if the process is exiting, which the kernel says in several ways.
+// wrapError adds context to err. If the process is exiting, which the kernel signals in several
+// ways, the result wraps os.ErrProcessDone.
 func (t *Tracker) failure(err error) error {
 	if err == nil {
 		return nil
@@ -406,7 +414,7 @@ func (t *Tracker) failure(err error) error {
 	return fmt.Errorf("track the dirty pages of process %d: %w", t.target.PID, err)
 }
 
-// Close unprotects all memory.
+// Close unprotects all memory and releases the Tracker's resources.
 func (t *Tracker) Close() error {
 	err := t.failure(Release(t.fd, t.mapping))
 	if t.faults != nil {
@@ -414,7 +422,7 @@ func (t *Tracker) Close() error {
 		t.faults.close()
 	}
 	if err == nil {
-		_ = t.supervise(Range{}) // a range that stays supervised is only released once more
+		_ = t.supervise(Range{}) // on failure the guard just releases the range again
 	} else if errors.Is(err, os.ErrProcessDone) {
 		err = nil
 	}

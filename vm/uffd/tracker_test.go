@@ -22,7 +22,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// tmpfs returns the path of a file system that is mounted nowhere, so nothing is left behind.
+// tmpfs returns the path of a detached tmpfs mount, which leaves nothing behind.
 func tmpfs(t testing.TB, huge string) string {
 	t.Helper()
 	config, err := unix.Fsopen("tmpfs", unix.FSOPEN_CLOEXEC)
@@ -35,7 +35,7 @@ func tmpfs(t testing.TB, huge string) string {
 	return fmt.Sprintf("/proc/self/fd/%d", mount)
 }
 
-// guest is tracked memory of this process.
+// trackedRAM is tracked memory in the test process.
 type guest struct {
 	*Tracker
 	file  *os.File
@@ -74,7 +74,7 @@ func eachKind(t *testing.T, test func(t *testing.T, mode Mode, huge string)) {
 		for _, huge := range []string{"never", "within_size"} {
 			t.Run(string(mode)+"/"+huge, func(t *testing.T) {
 				if err := SelfTest(mode); err != nil {
-					// A kernel may lack a mode, but then the agent must not choose it.
+					// A kernel may lack a mode, but then SupportedMode must not select it.
 					if chosen, err := Supported(); err != nil || chosen == mode {
 						t.Fatalf("the chosen mode is %q: %v", chosen, err)
 					}
@@ -87,8 +87,8 @@ func eachKind(t *testing.T, test func(t *testing.T, mode Mode, huge string)) {
 	}
 }
 
-// A copy that reads only what the tracker reports equals the memory at every pause, although
-// the pages are read while they are written, evicted, split and merged.
+// A replica that copies only the reported pages matches the memory at every pause, even though
+// pages are written, evicted, split and merged while they are read.
 func TestNoWriteIsMissed(t *testing.T) {
 	eachKind(t, func(t *testing.T, mode Mode, huge string) {
 		const size = 6*chunkSize + 5*pageSize
@@ -148,12 +148,12 @@ func TestUntouchedMemoryCostsNothing(t *testing.T) {
 func TestHugePagesAreSplitAndMerged(t *testing.T) {
 	eachKind(t, func(t *testing.T, mode Mode, huge string) {
 		g := newGuest(t, mode, huge, chunkSize)
-		// Data that a replica has received is not mapped yet.
+		// Simulate data that a replica has received, which is not mapped yet.
 		_, err := g.file.WriteAt(make([]byte, chunkSize), 0)
 		must(t, err)
 		g.collect(t)
 		write := func() uint64 { g.ram[pageSize]++; return g.collect(t) }
-		if g.chunks[0].state == whole { // the kernel may have no huge page
+		if g.chunks[0].state == whole { // the kernel may have no huge page available
 			if got := [3]uint64{write(), write(), write()}; got != [3]uint64{chunkPages, chunkPages, 1} {
 				t.Errorf("three writes to a huge page dirty %v pages", got)
 			}
@@ -175,7 +175,7 @@ func TestHugePagesAreSplitAndMerged(t *testing.T) {
 	})
 }
 
-// The guard releases the range when it freezes a guest.
+// After the guard releases the range, as it does on a freeze, all memory with data is dirty.
 func TestReleasedRangeIsAllDirty(t *testing.T) {
 	g := newGuest(t, Sync, "never", 3*chunkSize)
 	g.ram[0], g.ram[chunkSize] = 1, 1

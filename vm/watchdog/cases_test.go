@@ -10,7 +10,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-// TestArmedOnlyUnderALease goes through a guest's life: no lease, a lease, its end.
+// The device is armed only while a guest has a lease.
 func TestArmedOnlyUnderALease(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
@@ -22,7 +22,7 @@ func TestArmedOnlyUnderALease(t *testing.T) {
 	b.renew(c, 300*time.Millisecond)
 	b.armed(true)
 	b.renew(c, 1500*time.Millisecond)
-	if err := c.Renew(t.Context(), 7, guard.Forever); err != nil { // the witness is removed
+	if err := c.Renew(t.Context(), 7, guard.Forever); err != nil { // as when the witness is removed
 		t.Fatal(err)
 	}
 	b.armed(false)
@@ -35,8 +35,8 @@ func TestArmedOnlyUnderALease(t *testing.T) {
 	b.mustNotFire(0)
 }
 
-// TestIsolatedHostIsNotReset is the node that is alone: its guard freezes the guest,
-// and the host lives, whether the guest is thawed later or not.
+// A partitioned host is not reset when its guard freezes the guest, whether or not the guest is
+// thawed later.
 func TestIsolatedHostIsNotReset(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
@@ -50,8 +50,8 @@ func TestIsolatedHostIsNotReset(t *testing.T) {
 	b.armed(true)
 }
 
-// TestStoppedGuardResetsTheHost stops the guard: nobody freezes the guest, and the
-// device fires before a takeover may happen.
+// If the guard is stopped and cannot freeze the guest, the device fires before a failover may
+// begin.
 func TestStoppedGuardResetsTheHost(t *testing.T) {
 	t.Parallel()
 	stood := standstills(t)
@@ -67,7 +67,7 @@ func TestStoppedGuardResetsTheHost(t *testing.T) {
 	defer syscall.Kill(pid, syscall.SIGCONT)
 	var fired int64
 	b.until("reset", func() bool { _, _, fired = b.device.seen(); return fired != 0 })
-	// The keeper is in this process: while that stood still, nobody could feed.
+	// The daemon runs in this process and could not feed while the process was stalled.
 	still := int64(stood())
 	if fired > deadline+int64(stop)+still {
 		t.Errorf("reset %v after the deadline, %v are allowed", time.Duration(fired-deadline), stop)
@@ -78,8 +78,7 @@ func TestStoppedGuardResetsTheHost(t *testing.T) {
 	_ = other.KillNow()
 }
 
-// TestKilledInTime is the agent's part: it kills QEMU when the guard does not answer,
-// and the host is not reset.
+// The host is not reset if the agent kills QEMU in time when the guard is unresponsive.
 func TestKilledInTime(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
@@ -97,7 +96,7 @@ func TestKilledInTime(t *testing.T) {
 	b.mustNotFire(1500 * time.Millisecond)
 }
 
-// TestKilledGuard: the kernel kills QEMU with its guard, so nothing is left to fear.
+// Killing the guard causes no reset, because the kernel kills QEMU with it.
 func TestKilledGuard(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
@@ -110,8 +109,7 @@ func TestKilledGuard(t *testing.T) {
 	b.mustNotFire(0)
 }
 
-// TestEnd: a keeper that is asked to end waits for the guests; one without agent and
-// guests ends by itself. Either way the device is disarmed.
+// A daemon that is asked to exit waits for its guests and then disarms the device.
 func TestEnd(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
@@ -144,7 +142,7 @@ func TestNoWayOut(t *testing.T) {
 	if s, err := b.agent.State(t.Context()); err != nil || !s.Armed || !s.NoWayOut || s.Guests != 0 {
 		t.Errorf("%+v, %v", s, err)
 	}
-	b.device.be(false, nil) // else the keeper would never end
+	b.device.be(false, nil) // otherwise the daemon would never exit
 }
 
 func TestBrokenDevice(t *testing.T) {
@@ -161,7 +159,7 @@ func TestBrokenDevice(t *testing.T) {
 	b.armed(true)
 }
 
-// TestWatchTwice: an agent that was restarted names guests that are known already.
+// Registering a guard again, as a restarted agent does, has no effect.
 func TestWatchTwice(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
@@ -183,7 +181,7 @@ func TestSecondKeeperIsRefused(t *testing.T) {
 	}
 }
 
-// TestOpenRefuses what is no watchdog.
+// Open rejects files that are not watchdog devices.
 func TestOpenRefuses(t *testing.T) {
 	path := t.TempDir() + "/file"
 	if err := os.WriteFile(path, nil, 0o600); err != nil {

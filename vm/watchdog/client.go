@@ -9,20 +9,20 @@ import (
 	"time"
 )
 
-// exchangeBound bounds one request to a keeper.
+// requestTimeout limits one request to the daemon.
 const exchangeBound = 2 * time.Second
 
-// ErrGone: the connection to the keeper is over.
+// ErrGone means that the connection to the daemon is closed.
 var ErrGone = errors.New("the keeper of the watchdog is gone")
 
-// Client is an agent's connection to a keeper. One goroutine at a time uses it.
+// Client is an agent's connection to the watchdog daemon. It is not safe for concurrent use.
 type Client struct {
 	conn    *net.UnixConn
 	answers chan State
 	gone    chan struct{}
 }
 
-// Dial connects to the keeper at socket.
+// Dial connects to the watchdog daemon at socket.
 func Dial(ctx context.Context, socket string) (*Client, error) {
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unixpacket", socket)
@@ -30,7 +30,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 		return nil, fmt.Errorf("connect to the keeper of the watchdog: %w", err)
 	}
 	c := &Client{conn.(*net.UnixConn), make(chan State, 1), make(chan struct{})}
-	go c.read() // until Close, or the keeper's end
+	go c.read() // runs until Close or until the daemon exits
 	return c, nil
 }
 
@@ -45,30 +45,30 @@ func (c *Client) read() {
 		}
 		select {
 		case c.answers <- s:
-		default: // nobody waits for it any more
+		default: // no request is waiting
 		}
 	}
 }
 
-// Gone is closed when the keeper has ended, or Close was called.
+// Gone returns a channel that is closed when the daemon exits or Close is called.
 func (c *Client) Gone() <-chan struct{} { return c.gone }
 
-// Watch has the guard with the configuration file looked after. State.Refused says
-// why it is not.
+// Watch asks the daemon to monitor the guard with the given configuration file. If the daemon
+// cannot, State.Refused gives the reason.
 func (c *Client) Watch(ctx context.Context, config string) (State, error) {
 	return c.exchange(ctx, request{Watch: config})
 }
 
-// SetLease reports how long leases last, which bounds how early the keeper stops feeding.
+// SetLease sends the lease duration, which limits how early the daemon stops feeding.
 func (c *Client) SetLease(ctx context.Context, lease time.Duration) (State, error) {
 	return c.exchange(ctx, request{LeaseSeconds: lease.Seconds()})
 }
 
-// State asks how the keeper is.
+// State returns the daemon's current state.
 func (c *Client) State(ctx context.Context) (State, error) { return c.exchange(ctx, request{}) }
 
-// exchange closes the connection if there is no answer: a late one would be taken
-// for that of the next request.
+// exchange sends a request and waits for the reply. It closes the connection on a timeout, because
+// a late reply would be mistaken for the reply to the next request.
 func (c *Client) exchange(ctx context.Context, r request) (State, error) {
 	ctx, cancel := context.WithTimeout(ctx, exchangeBound)
 	defer cancel()
@@ -90,8 +90,8 @@ func (c *Client) exchange(ctx context.Context, r request) (State, error) {
 	}
 }
 
-// Close lets go of the keeper, and waits for the reader. The keeper ends by itself
-// once it looks after no guest.
+// Close disconnects and waits for the reader goroutine. The daemon exits on its own once it
+// monitors no guests.
 func (c *Client) Close() error {
 	err := c.conn.Close()
 	<-c.gone

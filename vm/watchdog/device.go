@@ -11,30 +11,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Device is an armed watchdog. Its methods are called by one goroutine.
+// Device is an armed watchdog. It is not safe for concurrent use.
 type Device interface {
 	Timeout() time.Duration
-	// CanDisarm is false for one that resets the host once nobody feeds it, whatever
-	// it is told.
+	// CanDisarm returns false for a nowayout device, which always resets the host when feeding
+	// stops.
 	CanDisarm() bool
 	Feed() error
-	// Disarm closes it so that it does not fire. Without CanDisarm it is not called.
+	// Disarm closes the device so that it does not fire. It is called only if CanDisarm returns
+	// true.
 	Disarm() error
 }
 
-// device is the kernel's.
+// kernelDevice is a Linux watchdog device.
 type device struct {
 	file    *os.File
 	timeout time.Duration
 	magic   bool
 }
 
-// longestTimeout is the last timeout that is tried, in seconds.
+// maxTimeoutSeconds is the longest timeout that Open tries.
 const longestTimeout = 60
 
-// Open arms the watchdog at path with the shortest timeout it takes.
+// Open arms the watchdog at path with the shortest timeout that the device accepts.
 func Open(path string) (Device, error) {
-	file, err := os.OpenFile(path, os.O_WRONLY, 0) // this arms it
+	file, err := os.OpenFile(path, os.O_WRONLY, 0) // opening arms the device
 	if err != nil {
 		return nil, fmt.Errorf("open the watchdog: %w", err)
 	}
@@ -75,20 +76,22 @@ func (d *device) Disarm() error {
 	return nil
 }
 
-// Sight is what can be seen of a watchdog without arming it.
+// DeviceInfo holds the properties of a watchdog that can be read without arming it.
 type Sight struct {
-	Identity string // of the driver; empty: unknown
-	Active   bool   // somebody has armed it
-	NoWayOut bool   // once armed it cannot be disarmed
-	// MinTimeout is a lower bound of its timeout. Only arming the device shows the exact one.
+	Identity string // the driver's identity; empty if unknown
+	Active   bool   // the device is armed
+	NoWayOut bool   // the device cannot be disarmed once armed
+	// MinTimeout is a lower bound for the timeout. The exact minimum is known only after arming the
+	// device.
 	MinTimeout time.Duration
 }
 
 // IntelTCO is the identity of the driver for the watchdog in Intel's chipsets.
 const IntelTCO = "iTCO_wdt"
 
-// minTimeout takes the sysfs attributes of a device. iTCO_wdt declares no minimum there but
-// rejects fewer than four ticks, which is 3 s on most chipsets, 4 s on TCO v3 and 5 s on TCO v1.
+// minTimeout returns the shortest timeout according to a device's sysfs attributes. iTCO_wdt
+// declares no minimum there but rejects fewer than four ticks, which is 3 s on most chipsets, 4 s
+// on TCO v3 and 5 s on TCO v1.
 func minTimeout(identity, declared string) time.Duration {
 	seconds, _ := strconv.Atoi(declared) // older kernels lack the attribute
 	if identity == IntelTCO {
@@ -97,7 +100,7 @@ func minTimeout(identity, declared string) time.Duration {
 	return time.Duration(max(seconds, 1)) * time.Second
 }
 
-// Look reads what sysfs says of the watchdog at path.
+// Inspect reads the sysfs attributes of the watchdog at path.
 func Look(path string) Sight {
 	s := Sight{MinTimeout: time.Second}
 	var stat unix.Stat_t
@@ -106,7 +109,7 @@ func Look(path string) Sight {
 	}
 	dir := fmt.Sprintf("/sys/dev/char/%d:%d", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))
 	if _, err := os.Stat(filepath.Join(dir, "identity")); err != nil {
-		dir = "/sys/class/watchdog/watchdog0" // what /dev/watchdog stands for
+		dir = "/sys/class/watchdog/watchdog0" // /dev/watchdog is an alias for watchdog0
 	}
 	read := func(name string) string {
 		data, _ := os.ReadFile(filepath.Join(dir, name))

@@ -1,38 +1,40 @@
-// Package watchdog resets the host if a guest may run on although its lease has
-// ended: if its guard cannot freeze it and the agent cannot kill it, or if the
-// kernel hangs. A device such as /dev/watchdog does it when it is no longer fed.
+// Package watchdog self-fences a host whose guest might keep running after its lease has expired.
+// That can happen if the guard cannot freeze the guest and the agent cannot kill it, or if the
+// kernel hangs. A device such as /dev/watchdog resets the host when it is no longer fed.
 //
-// A device can be opened by one process only, so one keeper (`vmctl watchdog`) feeds
-// it for all guests of an agent. It outlives the agent, as guards do. The agent names
-// the guards to it; it attaches to each, and looks at deadline and state.
+// Only one process can open the device, so a single daemon (`vmctl watchdog`) feeds it for all
+// guests of an agent. Like the guards, the daemon outlives the agent. The agent registers each
+// guard, and the daemon polls the guards for their deadline and state. The package knows nothing
+// about peers or epochs.
 //
-// # When it feeds
+// # Feeding
 //
-// A guest endangers the device's food from a little before its deadline,
+// Let T be the device's timeout and D the time that a failover allows for stopping a guest. The
+// daemon stops feeding shortly before a guest's deadline:
 //
-//	early = T + margin - D        T the device's timeout, D what takeovers allow for stopping
+//	early = T + margin - D
 //
-// until the guard says that every thread of QEMU is stopped, or QEMU is gone, or a
-// later deadline is known. The last feed is then at deadline - early at the latest,
-// and the reset at deadline + D - margin, before anybody else may run the guest.
-// A guard freezes within a millisecond of the deadline, and early is less than T: a
-// host that is merely cut off is never reset. A lease must outlast early by the time that a
-// renewal takes; see ShortestLease. With a shorter lease the reset comes too late, by Late.
+// Feeding resumes when the guard reports that all QEMU threads are stopped, QEMU has exited, or the
+// deadline has been extended. Otherwise the last feed is no later than deadline - early, and the
+// reset no later than deadline + D - margin, before another node may run the guest.
 //
-// A thread of QEMU that is stuck in the kernel (D state) at the deadline, for longer
-// than about D, resets the host as well: nobody can say that it does nothing.
+// A guard freezes its guest within a millisecond of the deadline, and early is less than T, so a
+// host that is only partitioned from the network is never reset. A lease must exceed early by the
+// time that a renewal takes; see [ShortestLease]. With a shorter lease the reset comes too late, by
+// State.LateSeconds.
+//
+// A QEMU thread that stays in uninterruptible sleep for longer than about D after the deadline also
+// resets the host, because it may still be doing I/O.
 //
 // # Invariants
 //
-//   - never armed but for guests with a lease; disarmed (magic close, 'V') when the last
-//     of them is gone, and when the keeper is asked to end, once no guest needs it;
-//   - a device that cannot be disarmed (nowayout) is fed for as long as the keeper lives;
-//   - a deadline is only ever learned from the guard that enforces it;
-//   - a guard that does not answer is taken by its last deadline;
-//   - the device is opened only at a moment when it may be fed.
+//   - The device is armed only for guests that have a lease. It is disarmed (magic close, 'V') when
+//     the last such guest is gone. A daemon that is asked to exit waits until then.
+//   - A device that cannot be disarmed (nowayout) is fed for as long as the daemon runs.
+//   - Deadlines come only from the guard that enforces them.
+//   - An unresponsive guard is judged by the last deadline it reported.
+//   - The device is opened only at a time when feeding is allowed.
 //
-// A keeper that is killed leaves the device armed: the host is reset unless the agent
-// starts the next one within T.
-//
-// The package knows nothing of peers, epochs, or what the agent is about.
+// If the daemon is killed, the device stays armed, and the host is reset unless the agent starts a
+// new daemon within T.
 package watchdog

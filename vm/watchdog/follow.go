@@ -8,11 +8,11 @@ import (
 	"vmctl/vm/guard"
 )
 
-// answerBound is how long a guard may take to answer, which it does at once.
+// statusTimeout limits a status request. A healthy guard replies immediately.
 const answerBound = 50 * time.Millisecond
 
-// follow asks a guard again and again, until its QEMU is gone. A guard that does not
-// answer, or was killed, leaves what it said last.
+// monitorGuard polls a guard until its QEMU has exited. If the guard is unresponsive or was killed,
+// its last report stays in effect.
 func (k *keeper) follow(ctx context.Context, id int, c *guard.Client) {
 	defer c.Close()
 	timer := time.NewTimer(0)
@@ -37,7 +37,7 @@ func (k *keeper) look(ctx context.Context, id int, c *guard.Client) time.Duratio
 	s, err := c.Status(bound)
 	if err != nil {
 		if errors.Is(err, guard.ErrDetached) {
-			return time.Second // for good; the end of QEMU is what is waited for
+			return time.Second // the connection will not recover; just wait for QEMU to exit
 		}
 		return answerBound / 5
 	}

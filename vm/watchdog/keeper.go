@@ -9,22 +9,23 @@ import (
 	"vmctl/vm/guard"
 )
 
-// openAgain is how long to wait after the device could not be opened or fed.
+// retryInterval is the delay before the device is opened again after a failure.
 const openAgain = time.Second
 
-// lastMoment is how long before feeding has to stop it is fed once more.
+// finalFeedLead is how long before the feeding deadline the device is fed one last time.
 const lastMoment = 2 * time.Millisecond
 
-// Config is how a keeper is started.
+// Config configures the watchdog daemon.
 type Config struct {
 	Device string
-	Socket string        // where agents find it
-	Stop   time.Duration // D: what a takeover allows for stopping a guest
+	Socket string        // socket on which the daemon serves agents
+	Stop   time.Duration // D, the time that a failover allows for stopping a guest
 	Open   func(path string) (Device, error)
 	Log    *slog.Logger
 }
 
-// keeper's fields belong to the goroutine of run, but for the channels.
+// daemon feeds the watchdog device. Only the goroutine that executes run may access its fields,
+// except for the channels.
 type keeper struct {
 	config  Config
 	tasks   sync.WaitGroup
@@ -32,24 +33,24 @@ type keeper struct {
 	added   chan *guard.Client
 	asked   chan chan State
 	leases  chan time.Duration
-	agents  chan int // one came (1), one left (-1)
+	agents  chan int // +1 when an agent connects, -1 when it disconnects
 
 	guests map[int]watched
-	launch map[string]int // launch ids of the guests
+	launch map[string]int // guest IDs by launch ID
 	serial int
-	joined int // agents
+	joined int // number of connected agents
 
 	device   Device
-	lease    time.Duration // as an agent reported last; 0: none has
+	lease    time.Duration // last duration reported by an agent, or 0
 	timing   timing
-	shortest time.Duration // lease that the device needs; 0: it was never opened
-	fed      int64         // when; 0: not yet
+	shortest time.Duration // shortest lease the device supports; 0 until it is opened
+	fed      int64         // time of the last feed, or 0
 	feeds    uint64
 	failed   string
-	retry    int64 // no use of the device before
+	retry    int64 // earliest time to open the device again
 }
 
-// report is what a guard said, or that its QEMU is gone.
+// report carries a guard's latest status, or the news that its QEMU has exited.
 type report struct {
 	id   int
 	gone bool
@@ -60,18 +61,18 @@ func newKeeper(c Config) *keeper {
 	return &keeper{
 		config: c, reports: make(chan report), added: make(chan *guard.Client), asked: make(chan chan State), agents: make(chan int), leases: make(chan time.Duration),
 		guests: map[int]watched{}, launch: map[string]int{},
-		// Until the device has told its own.
+		// Assume a 1 s timeout until the device reports its own.
 		timing: timingOf(time.Second, c.Stop, 0),
 	}
 }
 
-// run keeps the device until nobody needs it: no guest is looked after, and no agent
-// is there or stop is closed. The device is disarmed then.
+// run manages the device until no guest is monitored and either stop is closed or no agent is
+// connected. The device is disarmed before run returns.
 func (k *keeper) run(ctx context.Context, stop <-chan struct{}) {
 	wake := time.NewTimer(0)
 	defer wake.Stop()
 	stopping := false
-	patience := time.After(openAgain) // for the first agent
+	patience := time.After(openAgain) // how long to wait for the first agent
 	for waiting := true; ; {
 		k.act(guard.Now())
 		if len(k.guests) == 0 && k.device == nil && (stopping || k.joined == 0 && !waiting) {
@@ -99,7 +100,7 @@ func (k *keeper) run(ctx context.Context, stop <-chan struct{}) {
 	}
 }
 
-// act does what is due to the device.
+// updateDevice arms, feeds or disarms the device as the guests' deadlines require.
 func (k *keeper) act(now int64) {
 	until, leased := fedUntil(k.guests, k.timing)
 	switch {
@@ -155,7 +156,7 @@ func (k *keeper) fail(err error) {
 	k.failed = err.Error()
 }
 
-// next is when act has to be called again if nothing happens before.
+// nextUpdateDelay returns how long to wait before calling updateDevice again if no event arrives.
 func (k *keeper) next(now int64) time.Duration {
 	until, _ := fedUntil(k.guests, k.timing)
 	at := now + k.interval()
@@ -178,7 +179,7 @@ func (k *keeper) take(r report) {
 	}
 }
 
-// add looks after a guest; twice the same is once.
+// addGuest starts monitoring a guard, unless the guard is already monitored.
 func (k *keeper) add(ctx context.Context, c *guard.Client) {
 	if _, known := k.launch[c.Launch().ID]; known {
 		_ = c.Close()
@@ -187,7 +188,7 @@ func (k *keeper) add(ctx context.Context, c *guard.Client) {
 	k.serial++
 	id := k.serial
 	k.launch[c.Launch().ID] = id
-	k.guests[id] = watched{deadline: guard.Forever} // its first report is on its way
+	k.guests[id] = watched{deadline: guard.Forever} // placeholder until the first report
 	k.tasks.Go(func() { k.follow(ctx, id, c) })
 }
 

@@ -16,8 +16,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// TestMain lets the test binary be the guards; they hang on a FIFO that this process
-// holds open, so that none outlives a killed test.
+// TestMain lets the test binary act as a guard. Guards exit when a FIFO held by this process
+// closes, so none outlives a killed test.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == "guard" {
 		f, err := os.OpenFile(os.Getenv("WATCHDOG_TEST_LIFELINE"), os.O_RDONLY|syscall.O_NONBLOCK, 0)
@@ -51,15 +51,15 @@ func runTests(m *testing.M) int {
 	return m.Run()
 }
 
-// fakeDevice notes when it was fed, and would have fired.
+// fakeDevice records when it was fed and when it would have fired.
 type fakeDevice struct {
 	mu       sync.Mutex
 	timeout  time.Duration
 	noWayOut bool
 	opens    int
 	open     bool
-	fed      int64   // when; at first when it was opened
-	fired    []int64 // each time that it was left without food for too long
+	fed      int64   // time of the last feed, or of Open
+	fired    []int64 // times at which the timeout expired
 	broken   error
 }
 
@@ -71,7 +71,7 @@ func (d *fakeDevice) CanDisarm() bool {
 	return !d.noWayOut
 }
 
-// be changes what it does.
+// configure changes the device's behavior.
 func (d *fakeDevice) be(noWayOut bool, broken error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -111,7 +111,8 @@ func (d *fakeDevice) check(now int64) {
 	}
 }
 
-// seen is whether it is armed, how often it was, and when it fired first; 0: never.
+// snapshot returns whether the device is armed, how often it was opened, and when it first fired (0
+// if never).
 func (d *fakeDevice) seen() (open bool, opens int, fired int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -122,8 +123,8 @@ func (d *fakeDevice) seen() (open bool, opens int, fired int64) {
 	return d.open, d.opens, fired
 }
 
-// standstills notes until it is asked for how long this process stood still at once,
-// at most: stopped, or without a processor.
+// measureStalls starts measuring how long this process goes without running. The returned function
+// stops the measurement and returns the longest stall.
 func standstills(t *testing.T) func() time.Duration {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -141,10 +142,10 @@ func standstills(t *testing.T) func() time.Duration {
 	}
 }
 
-// stop is D, what a takeover allows for stopping.
+// stopTimeout is D, the time that a failover allows for stopping a guest.
 const stop = 300 * time.Millisecond
 
-// bench is a keeper with a fake device and real guards.
+// fixture is a daemon with a fake device and real guards.
 type bench struct {
 	*testing.T
 	dir    string
@@ -157,7 +158,7 @@ type bench struct {
 
 func newBench(t *testing.T) *bench {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "w") // short: sockets lie in it
+	dir, err := os.MkdirTemp("", "w") // short, because socket paths are limited in length
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -195,7 +196,7 @@ func (b *bench) untilEnded() {
 	}
 }
 
-// guest starts a guard with a process that sleeps, and has it looked after.
+// startGuest starts a guard with a sleeping child and registers it with the daemon.
 func (b *bench) guest(deadline int64) *guard.Client {
 	b.Helper()
 	b.guests++
@@ -225,8 +226,8 @@ func (b *bench) guardOf(c *guard.Client) int {
 	return s.GuardPID
 }
 
-// renew keeps a guest's lease of 2 s for a while, as an agent does, and returns the
-// last deadline.
+// renew keeps renewing a 2 s lease for the given duration, as an agent does, and returns the last
+// deadline.
 func (b *bench) renew(c *guard.Client, for_ time.Duration) (deadline int64) {
 	b.Helper()
 	for end := guard.Now() + int64(for_); guard.Now() < end; time.Sleep(200 * time.Millisecond) {
@@ -249,7 +250,7 @@ func (b *bench) until(what string, done func() bool) {
 
 func (b *bench) mustNotFire(within time.Duration) {
 	b.Helper()
-	time.Sleep(within) // to give a fault the time to show
+	time.Sleep(within) // give the device time to fire
 	if _, _, fired := b.device.seen(); fired != 0 {
 		b.Error("the host was reset")
 	}

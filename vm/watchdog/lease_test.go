@@ -32,7 +32,7 @@ func TestShortestLease(t *testing.T) {
 	}
 }
 
-// The keeper learns the timeout from the device and the lease from the agent.
+// The daemon learns the timeout from the device and the lease duration from the agent.
 func TestLeaseFromAgent(t *testing.T) {
 	b := newBench(t)
 	b.device.mu.Lock()
@@ -47,8 +47,8 @@ func TestLeaseFromAgent(t *testing.T) {
 	}
 }
 
-// With a 3 s device and a lease of 3.5 s, a guest that is frozen at its deadline causes no reset,
-// and one that runs on has the host reset before a failover.
+// With a 3 s device and a 3.5 s lease, a guest that is frozen at its deadline causes no reset. A
+// guest that keeps running resets the host before a failover.
 func TestThreeSecondDevice(t *testing.T) {
 	const timeout, stop, deadline = 3 * time.Second, 300 * time.Millisecond, 20 * second
 	for _, freezes := range []bool{true, false} {

@@ -1,27 +1,29 @@
 package watchdog
 
-// request is one packet of an agent, in JSON. Fields are added, never changed.
+// request is a JSON packet from an agent. Fields may be added but never changed.
 type request struct {
-	// Watch is the configuration file of a guard to look after. Empty: only tell.
+	// Watch is the configuration file of a guard to monitor. If it is empty, the daemon only
+	// returns its state.
 	Watch string `json:"watch,omitempty"`
-	// LeaseSeconds is how long leases last. 0 leaves it as it is.
+	// LeaseSeconds is the lease duration. Zero leaves it unchanged.
 	LeaseSeconds float64 `json:"lease_seconds,omitempty"`
 }
 
-// State is what a keeper answers.
+// State is the daemon's reply to every request.
 type State struct {
 	Device         string  `json:"device"`
 	Armed          bool    `json:"armed"`
-	Guests         int     `json:"guests"`          // looked after
-	TimeoutSeconds float64 `json:"timeout_seconds"` // of the device; 0: it was not opened yet
-	LateSeconds    float64 `json:"late_seconds"`    // how much too late the device would fire
-	NoWayOut       bool    `json:"no_way_out"`      // it cannot be disarmed any more
+	Guests         int     `json:"guests"`          // number of monitored guests
+	TimeoutSeconds float64 `json:"timeout_seconds"` // the device's timeout; 0 unless armed
+	LateSeconds    float64 `json:"late_seconds"`    // how much too late the device would reset the host
+	NoWayOut       bool    `json:"no_way_out"`      // the device cannot be disarmed
 	Feeds          uint64  `json:"feeds"`
-	Failure        string  `json:"failure,omitempty"` // of the device
-	Refused        string  `json:"refused,omitempty"` // why the guard in question is not looked after
-	// ShortestLeaseSeconds is the lease that the device needs; 0 if it was never opened.
+	Failure        string  `json:"failure,omitempty"` // last device error
+	Refused        string  `json:"refused,omitempty"` // why the requested guard is not monitored
+	// ShortestLeaseSeconds is the shortest lease that the device supports, or 0 if the device was
+	// never opened.
 	ShortestLeaseSeconds float64 `json:"shortest_lease_seconds,omitempty"`
 }
 
-// maxPacket bounds a packet either way.
+// maxPacket limits the packet size in both directions.
 const maxPacket = 8 << 10

@@ -7,25 +7,26 @@ import (
 )
 
 const (
-	// margin is left for the device's own clock.
+	// margin allows for inaccuracy of the device's clock.
 	margin = 50 * time.Millisecond
-	// renewal is how much of a lease may pass before a healthy node has renewed it.
+	// maxRenewalDelay is how much of a lease may elapse before a healthy node has renewed it.
 	renewal = 750 * time.Millisecond
-	// leastEarly is how long before a deadline feeding may stop whatever the lease lasts.
+	// minEarlyLimit is how long before a deadline feeding may always stop, however short the lease.
 	leastEarly = time.Second
-	// quietFor is how long a guest that was seen stopped counts as stopped. It may have
-	// been thawed right after, under a new deadline.
+	// stoppedValidity is how long a report that a guest is stopped remains valid. The guest may
+	// have been thawed right afterwards under a new deadline.
 	quietFor = 250 * time.Millisecond
 )
 
-// timing is what follows from a device's timeout. All in ns.
+// timing holds the device's timeout, how early before a deadline feeding stops, and how much too
+// late the reset would come. All values are in nanoseconds.
 type timing struct {
 	timeout, early, late int64
 }
 
-// timingOf takes the device's timeout, D, which is what a takeover allows for stopping, and the
-// length of a lease, 0 if unknown. A lease shorter than ShortestLease makes the reset late:
-// feeding must not stop before a healthy node has renewed.
+// computeTiming derives the timing from the device's timeout, the time that a failover allows for
+// stopping a guest (D), and the lease duration (0 if unknown). A lease shorter than ShortestLease
+// makes the reset late, because feeding must not stop before a healthy node has renewed.
 func timingOf(timeout, stop, lease time.Duration) timing {
 	wanted := timeout + margin - stop
 	early := max(0, min(wanted, max(leastEarly, lease-renewal)))
@@ -38,16 +39,16 @@ func ShortestLease(timeout, stop time.Duration) time.Duration {
 	return max(0, timeout+margin-stop) + renewal
 }
 
-// watched is one guest as its guard told last. Times are CLOCK_BOOTTIME ns.
+// guestState is a guard's last report about its guest. Times are CLOCK_BOOTTIME nanoseconds.
 type watched struct {
 	deadline int64
-	quiet    int64 // when it was last known to be stopped; 0: it may run
+	quiet    int64 // when the guest was last seen stopped; 0 if it may be running
 }
 
-// leased says whether the guest needs the device at all.
+// hasLease reports whether the guest has a lease and therefore needs the device.
 func (w watched) leased() bool { return w.deadline != guard.Forever }
 
-// fedUntil is the last moment at which the guest allows feeding.
+// feedDeadline returns the latest time at which this guest allows feeding.
 func (w watched) fedUntil(t timing) int64 {
 	if !w.leased() {
 		return guard.Forever
@@ -59,8 +60,8 @@ func (w watched) fedUntil(t timing) int64 {
 	return until
 }
 
-// fedUntil is the last moment at which every guest allows feeding, and whether
-// there is one that needs the device.
+// feedDeadline returns the latest time at which all guests allow feeding, and whether any guest has
+// a lease.
 func fedUntil(guests map[int]watched, t timing) (until int64, leased bool) {
 	until = guard.Forever
 	for _, w := range guests {
@@ -70,8 +71,8 @@ func fedUntil(guests map[int]watched, t timing) (until int64, leased bool) {
 	return until, leased
 }
 
-// mayArm says whether a lease lasts long enough for the device to be fed between two
-// renewals. Shorter ones would have it reset a healthy host.
+// canArm reports whether some guest's lease is long enough to feed the device between renewals.
+// With shorter leases the device would reset a healthy host.
 func mayArm(guests map[int]watched, t timing, now int64) bool {
 	for _, w := range guests {
 		if w.leased() && w.deadline-t.early >= now {
@@ -81,14 +82,14 @@ func mayArm(guests map[int]watched, t timing, now int64) bool {
 	return false
 }
 
-// lookAgain is how long to wait before a guard is asked again.
+// nextPollDelay returns how long to wait before polling a guard again.
 func lookAgain(s guard.Status, now int64) time.Duration {
 	switch {
 	case s.Deadline == guard.Forever:
 		return 100 * time.Millisecond
 	case s.Stopped:
 		return quietFor / 5
-	case s.Deadline > now: // and right after the deadline, for the guard has acted then
+	case s.Deadline > now: // also poll right after the deadline, when the guard has frozen the guest
 		return min(100*time.Millisecond, time.Duration(s.Deadline-now)+2*time.Millisecond)
 	}
 	return 5 * time.Millisecond

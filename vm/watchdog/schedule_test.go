@@ -22,7 +22,7 @@ func TestTimingOf(t *testing.T) {
 		if got != (timing{int64(c.timeout), int64(c.early), int64(c.late)}) {
 			t.Errorf("%v, stop %v: %+v", c.timeout, c.stop, got)
 		}
-		// The promise: the last feed and the timeout end within D of the deadline.
+		// After the last feed, the timeout must expire within D of the deadline.
 		if end := c.timeout - time.Duration(got.early) + margin - time.Duration(got.late); end > c.stop {
 			t.Errorf("%v, stop %v: it fires %v after the deadline", c.timeout, c.stop, end)
 		}
@@ -71,8 +71,8 @@ func TestLookAgain(t *testing.T) {
 	}
 }
 
-// TestNeverFiresWhenFrozen goes through every moment of an isolation: the time from
-// the last feed to the first after the freeze must be shorter than the timeout.
+// TestNeverFiresWhenFrozen simulates a lease expiry step by step. The gap between the last feed
+// before the freeze and the first feed after it must be shorter than the timeout.
 func TestNeverFiresWhenFrozen(t *testing.T) {
 	tm := timingOf(time.Second, 300*time.Millisecond, 0)
 	k := &keeper{timing: tm, device: &fakeDevice{}, guests: map[int]watched{}}
@@ -81,7 +81,7 @@ func TestNeverFiresWhenFrozen(t *testing.T) {
 	for now := 7 * second; now < 14*second; {
 		w := watched{deadline: deadline}
 		if now >= deadline+2*second/1000 {
-			w.quiet = now // the guard said so
+			w.quiet = now // the guard reported the guest stopped
 		}
 		k.guests[1] = w
 		feeds := k.feeds
@@ -95,7 +95,7 @@ func TestNeverFiresWhenFrozen(t *testing.T) {
 				t.Fatalf("fed %v before the deadline", time.Duration(deadline-now))
 			}
 		}
-		// The guard is looked at again at 2 ms past the deadline, the timer is 1 ms late.
+		// The guard is polled 2 ms after the deadline, and the timer fires 1 ms late.
 		step := int64(k.next(now)) + second/1000
 		if now < deadline {
 			step = min(step, deadline+2*second/1000-now)
@@ -107,8 +107,8 @@ func TestNeverFiresWhenFrozen(t *testing.T) {
 	}
 }
 
-// TestNotArmedUnderShortLeases freezes and thaws a guest whose leases are shorter than the
-// device's food: once armed, it would reset the healthy host.
+// The device is not armed while leases are too short to feed it between renewals, even if the guest
+// is frozen and thawed. Arming it would reset a healthy host.
 func TestNotArmedUnderShortLeases(t *testing.T) {
 	device := &fakeDevice{}
 	for _, c := range []struct {

@@ -14,14 +14,14 @@ import (
 	"vmctl/vm/guard"
 )
 
-// attachBound is how long a guard may take to be attached to.
+// attachTimeout limits how long attaching to a guard may take.
 const attachBound = 500 * time.Millisecond
 
-// errRunning: another keeper serves the socket.
+// errRunning means that another daemon serves the socket.
 var errRunning = errors.New("a keeper of the watchdog runs already")
 
-// Main is the keeper's process: it serves agents until nobody needs the device. A
-// canceled ctx asks it to end, which it does once no guest needs the device.
+// Main runs the watchdog daemon until the device is no longer needed. After ctx is canceled, Main
+// returns as soon as no guest needs the device.
 func Main(ctx context.Context, c Config) error {
 	listener, err := listen(c.Socket)
 	if err != nil {
@@ -39,12 +39,12 @@ func keep(ctx context.Context, c Config, listener *net.UnixListener) error {
 	k.tasks.Go(func() { k.serve(inner, listener) })
 	k.run(inner, ctx.Done())
 	cancel()
-	_ = listener.Close() // and the socket goes with it
+	_ = listener.Close() // also removes the socket file
 	k.tasks.Wait()
 	return nil
 }
 
-// listen takes the lock of the socket, which is held for life, and the socket.
+// listen locks the socket path for the life of the process and listens on it.
 func listen(path string) (*net.UnixListener, error) {
 	lock, err := unix.Open(path+".lock", unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
 	if err != nil {
@@ -72,14 +72,14 @@ func (k *keeper) serve(ctx context.Context, l *net.UnixListener) {
 		}
 		if err != nil {
 			k.config.Log.Error("an agent was not heard", "error", err)
-			time.Sleep(attachBound) // no descriptors left, perhaps
+			time.Sleep(attachBound) // possibly out of descriptors
 			continue
 		}
 		k.tasks.Go(func() { k.agent(ctx, conn) })
 	}
 }
 
-// agent answers one agent until it goes.
+// serveAgent handles one agent's requests until it disconnects.
 func (k *keeper) agent(ctx context.Context, conn *net.UnixConn) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -134,7 +134,8 @@ func (k *keeper) count(ctx context.Context, n int) bool {
 	}
 }
 
-// watch attaches to a guard. One whose QEMU is gone needs no looking after.
+// watch attaches to a guard and starts monitoring it. It does nothing if the guard's QEMU has
+// exited.
 func (k *keeper) watch(ctx context.Context, path string) error {
 	bound, cancel := context.WithTimeout(ctx, attachBound)
 	defer cancel()

@@ -5,16 +5,16 @@ import (
 	"os"
 )
 
-// Call is a command as it came.
+// Call is a command received by a Server.
 type Call struct {
 	Command string
-	Args    json.RawMessage // nil without arguments
+	Args    json.RawMessage // nil if the command has no arguments
 	ID      json.RawMessage
 
 	client *client
 }
 
-// UnmarshalJSON reads a command.
+// UnmarshalJSON decodes a QMP command.
 func (c *Call) UnmarshalJSON(data []byte) error {
 	var in struct {
 		Execute string          `json:"execute"`
@@ -28,7 +28,7 @@ func (c *Call) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// Decode reads the arguments into v; an argument that v does not have is ignored.
+// Decode decodes the arguments into v and ignores unknown ones.
 func (c *Call) Decode(v any) error {
 	if c.Args == nil {
 		return nil
@@ -36,7 +36,7 @@ func (c *Call) Decode(v any) error {
 	return json.Unmarshal(c.Args, v)
 }
 
-// TakeFile is the file passed last, nil without one. It is the handler's to close.
+// TakeFile returns the most recently passed file, or nil. The handler must close the file.
 func (c *Call) TakeFile() *os.File {
 	c.client.mu.Lock()
 	defer c.client.mu.Unlock()
@@ -45,11 +45,11 @@ func (c *Call) TakeFile() *os.File {
 	return f
 }
 
-// Done is closed when the client has left or the server was killed.
+// Done returns a channel that is closed when the client disconnects or the server is killed.
 func (c *Call) Done() <-chan struct{} { return c.client.gone }
 
-// Emit sends an event before the answer.
+// Emit sends an event ahead of the reply.
 func (c *Call) Emit(event string, data any) { c.client.server.Emit(event, data) }
 
-// Kill ends the server from within a handler; nothing is sent after it.
+// Kill stops the server from within a handler. Nothing is sent afterwards.
 func (c *Call) Kill() { c.client.server.kill() }

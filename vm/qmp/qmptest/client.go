@@ -13,21 +13,20 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// queueLength is how many commands QEMU reads ahead before it stops reading
-// altogether.
+// queueLength is how many commands QEMU reads ahead before it stops reading.
 const queueLength = 8
 
 // client is the connection being served.
 type client struct {
 	server *Server
 	conn   *net.UnixConn
-	gone   chan struct{} // closed when the client has left
+	gone   chan struct{} // closed when the client disconnects
 	queue  chan *Call
 
 	writing sync.Mutex
 
 	mu    sync.Mutex
-	ready bool // qmp_capabilities was done
+	ready bool // qmp_capabilities has been received
 	file  *os.File
 }
 
@@ -35,7 +34,7 @@ func newClient(s *Server, conn *net.UnixConn) *client {
 	return &client{server: s, conn: conn, gone: make(chan struct{}), queue: make(chan *Call, queueLength)}
 }
 
-// serve runs until the client has left and no handler runs any more.
+// serve runs until the client has disconnected and all handlers have returned.
 func (c *client) serve() {
 	var handlers sync.WaitGroup
 	if c.server.Greeting != "" {
@@ -53,7 +52,7 @@ func (c *client) serve() {
 	c.keep(nil)
 }
 
-// receive reads commands until the client has left or the server is killed.
+// receive reads commands until the client disconnects or the server is killed.
 func (c *client) receive() {
 	decoder := json.NewDecoder(c)
 	for {
@@ -70,7 +69,7 @@ func (c *client) receive() {
 	}
 }
 
-// Read receives bytes, and files beside them.
+// Read reads from the connection and stores any file passed with the data.
 func (c *client) Read(p []byte) (int, error) {
 	oob := make([]byte, unix.CmsgSpace(4*8))
 	c.server.thawed()
@@ -91,7 +90,7 @@ func (c *client) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// keep replaces the passed file that no command has taken yet.
+// setFile stores a passed file and closes the previous one if no command has taken it.
 func (c *client) keep(f *os.File) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,13 +1,13 @@
-// Package qmptest is a QEMU monitor for tests: a real unix socket, scripted
-// answers. Tests that run against it run against the real thing unchanged.
+// Package qmptest provides a fake QEMU monitor for tests, with scripted replies on a real unix
+// socket. Tests written against the fake also run unchanged against QEMU.
 //
-// It behaves as QEMU does where that matters to a client: one client at a time,
-// commands one after the other, a passed file replaces the one before that nobody
-// has taken, nothing but the greeting before qmp_capabilities.
+// The fake matches QEMU where it matters to a client. It serves one client at a time, runs commands
+// sequentially, replaces a passed file that no command has taken, and accepts no other command
+// before qmp_capabilities.
 //
-// Server is the script: Handle, Return, Fail, Emit, Send (garbage), Freeze, Kill.
-// Machine adds handlers for a small guest: run states, fdsets, device state. QEMU
-// is a real one, with a disk.
+// [Server] is the scriptable monitor, with Handle, Return, Emit, Send, Freeze and Kill. [Machine]
+// adds handlers that simulate run states, fdsets and device state. [QEMU] is a real QEMU with one
+// disk.
 //
-// It knows nothing of the product but package qmp's error type.
+// The package depends on nothing in vmctl except package qmp.
 package qmptest

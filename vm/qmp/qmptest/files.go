@@ -10,7 +10,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// The files of a Machine, with the ways of QEMU 7.2.
+// This file implements Machine's descriptor and device state commands, with the behavior of QEMU
+// 7.2.
 
 func (m *Machine) addFD(call *Call) (any, error) {
 	var args struct {
@@ -114,7 +115,7 @@ func (m *Machine) takeNamed(name string) *os.File {
 	return f
 }
 
-// save truncates the file and writes on at its offset.
+// save truncates the file and writes the device state at the file's current offset.
 func (m *Machine) save(call *Call) (any, error) {
 	args := struct {
 		Filename string `json:"filename"`
@@ -144,8 +145,8 @@ func (m *Machine) save(call *Call) (any, error) {
 	return nil, err
 }
 
-// load reads a device state from a named file to its end, in the background as
-// QEMU does. A state that is none ends the machine, as it ends QEMU 7.2.
+// load reads a device state from a named descriptor in the background, as QEMU does. An invalid
+// state kills the machine, as it does QEMU 7.2.
 func (m *Machine) load(call *Call) (any, error) {
 	var args struct {
 		URI string `json:"uri"`

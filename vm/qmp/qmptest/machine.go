@@ -15,15 +15,14 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// Machine is a Server that plays a small guest: run states with their events,
-// passed files, saving and loading of a device state. Further commands are added
-// with Handle.
+// Machine is a Server that simulates a minimal guest: run states and their events, passed files,
+// and saving and loading of the device state. Use Handle to add commands.
 type Machine struct {
 	*Server
 
 	mu     sync.Mutex
 	state  string
-	state0 []byte // what a save writes
+	state0 []byte // written by a save and replaced by a load
 	sets   map[int64]*fdset
 	named  map[string]*os.File
 }
@@ -34,8 +33,7 @@ type fdset struct {
 	removed bool
 }
 
-// State is a device state such a machine saves and loads: size bytes, with the
-// beginning a real one has.
+// FakeDeviceState returns a device state of size bytes (at least 8) with a real state's header.
 func State(size int) []byte {
 	state := make([]byte, max(size, 8))
 	binary.BigEndian.PutUint32(state, 0x5145564d)
@@ -46,8 +44,8 @@ func State(size int) []byte {
 	return state
 }
 
-// StartMachine returns a listening machine in the given run state: "prelaunch",
-// or "inmigrate" for one that waits for a device state.
+// StartMachine returns a listening Machine in the given run state: "prelaunch", or "inmigrate" to
+// wait for a device state.
 func StartMachine(t testing.TB, state string) *Machine {
 	t.Helper()
 	m := &Machine{
@@ -84,35 +82,36 @@ func StartMachine(t testing.TB, state string) *Machine {
 	return m
 }
 
-// RunState is the present run state, in QEMU's words.
+// RunState returns the current run state, by its QEMU name.
 func (m *Machine) RunState() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.state
 }
 
-// SetRunState changes it without an event.
+// SetRunState changes the run state without emitting an event.
 func (m *Machine) SetRunState(state string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.state = state
 }
 
-// SetState sets what the next save writes, and is what was loaded last.
+// SetDeviceState sets the device state that the next save writes.
 func (m *Machine) SetState(state []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.state0 = bytes.Clone(state)
 }
 
-// LoadedState is the device state loaded last, or else what a save would write.
+// DeviceState returns the current device state: the last one loaded or set, or else the initial
+// one.
 func (m *Machine) LoadedState() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return bytes.Clone(m.state0)
 }
 
-// OpenFiles is the number of passed files the machine holds.
+// OpenFiles returns the number of passed files that the machine holds.
 func (m *Machine) OpenFiles() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -152,7 +151,7 @@ func (m *Machine) stop(call *Call) (any, error) {
 
 func (m *Machine) cont(call *Call) (any, error) {
 	if m.RunState() == qmp.StateInMigrate {
-		return nil, nil // QEMU then starts after the load
+		return nil, nil // QEMU would start the guest after the load
 	}
 	if m.change("", qmp.StateRunning) {
 		call.Emit("RESUME", nil)
@@ -160,7 +159,8 @@ func (m *Machine) cont(call *Call) (any, error) {
 	return nil, nil
 }
 
-// change tells whether the state was from ("" is any other) and is now to.
+// transition changes the run state from from ("" matches any state) to to, and reports whether it
+// changed.
 func (m *Machine) change(from, to string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -183,13 +183,13 @@ func (m *Machine) quit(call *Call) (any, error) {
 	return nil, ErrNoReply
 }
 
-// writable tells whether QEMU would take the file for a save.
+// isWriteOnly reports whether f has the access mode that QEMU requires for a save.
 func writable(f *os.File) bool {
 	flags, err := unix.FcntlInt(f.Fd(), unix.F_GETFL, 0)
 	return err == nil && flags&unix.O_ACCMODE == unix.O_WRONLY
 }
 
-// refuse is an error in QEMU's words.
+// genericError returns a GenericError reply with the formatted description.
 func refuse(format string, args ...any) error {
 	return &qmp.Error{Class: qmp.ClassGeneric, Description: fmt.Sprintf(format, args...)}
 }

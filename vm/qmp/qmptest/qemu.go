@@ -12,11 +12,11 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// QEMU is a real one that never runs its guest, which has one disk.
+// QEMU is a real QEMU with one disk, whose guest never runs.
 type QEMU struct{ *qmp.Client }
 
-// StartQEMU runs one until the test ends. The block nodes of the disk, a raw image unless its
-// name ends in .qcow2, are those of a guest's first.
+// StartQEMU runs QEMU until the test ends. The disk has the same block node names as a guest's
+// first disk. The image is raw unless its name ends in .qcow2.
 func StartQEMU(t testing.TB, dir, image string) QEMU {
 	t.Helper()
 	program, err := exec.LookPath("qemu-system-x86_64")
@@ -57,7 +57,7 @@ func StartQEMU(t testing.TB, dir, image string) QEMU {
 	}
 }
 
-// IO does what the guest's disk would be asked to, in qemu-io's words.
+// IO runs a qemu-io command on the disk, as if the guest had issued the request.
 func (q QEMU) IO(t testing.TB, command string) {
 	t.Helper()
 	var said string
@@ -70,7 +70,7 @@ func (q QEMU) IO(t testing.TB, command string) {
 	}
 }
 
-// CutMirror breaks the connection of the disk's mirror.
+// CutMirror breaks the connection of the disk's mirror with the yank command.
 func (q QEMU) CutMirror(t testing.TB) {
 	t.Helper()
 	mirror := map[string]any{"type": "block-node", "node-name": "t0"}
@@ -79,7 +79,7 @@ func (q QEMU) CutMirror(t testing.TB) {
 	}
 }
 
-// ResizeDisk makes the disk that large, if QEMU does.
+// ResizeDisk resizes the disk with block_resize and returns QEMU's error.
 func (q QEMU) ResizeDisk(t testing.TB, size int64) error {
 	return q.Execute(t.Context(), "block_resize", map[string]any{"node-name": "top0", "size": size}, nil)
 }

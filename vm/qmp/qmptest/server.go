@@ -11,28 +11,28 @@ import (
 	"time"
 )
 
-// Greeting72 is what Debian's QEMU 7.2 says first.
+// Greeting72 is the greeting of Debian's QEMU 7.2.
 const Greeting72 = `{"QMP": {"version": {"qemu": {"micro": 22, "minor": 2, "major": 7}, ` +
 	`"package": "Debian 1:7.2+dfsg-7+deb12u18"}, "capabilities": ["oob"]}}`
 
-// ErrNoReply, returned by a Handler, leaves the command without an answer.
+// ErrNoReply can be returned by a Handler to send no reply.
 var ErrNoReply = errors.New("no reply")
 
-// Handler answers a command: a value to return, or an error. A *qmp.Error keeps
-// its class; any other becomes a GenericError. While a handler runs, other
-// commands wait, as in QEMU. It should end when call.Done() is closed.
+// Handler returns the result of a command, or an error. A *qmp.Error keeps its class, and any other
+// error becomes a GenericError. As in QEMU, other commands wait while a handler runs. A handler
+// should return when call.Done() is closed.
 type Handler func(call *Call) (any, error)
 
-// Server is the monitor. Its methods may be called from any goroutine.
+// Server is a fake QEMU monitor. It is safe for concurrent use.
 type Server struct {
-	// Greeting is sent first to each client; "" sends none. Set it before Listen.
+	// Greeting is sent to each new client unless it is empty. Set it before Listen.
 	Greeting string
 
 	path     string
 	dir      string
 	listener *net.UnixListener
-	gate     sync.RWMutex // held for writing while frozen
-	frozen   bool         // the control's, under mu
+	gate     sync.RWMutex // write-locked while frozen
+	frozen   bool         // guarded by mu
 	done     chan struct{}
 	running  sync.WaitGroup
 
@@ -43,7 +43,7 @@ type Server struct {
 	dead     bool
 }
 
-// Start returns a listening server without handlers that ends with the test.
+// Start returns a listening server without handlers. The server stops when the test ends.
 func Start(t testing.TB) *Server {
 	t.Helper()
 	s := New(t)
@@ -51,10 +51,10 @@ func Start(t testing.TB) *Server {
 	return s
 }
 
-// New returns a server that does not listen yet, to be prepared first.
+// New returns a server that is not listening yet, so that the test can configure it before Listen.
 func New(t testing.TB) *Server {
 	t.Helper()
-	// Not t.TempDir: its path may be too long for a socket.
+	// The path of t.TempDir may be too long for a socket.
 	dir, err := os.MkdirTemp("", "qmp")
 	if err != nil {
 		t.Fatalf("qmptest: %v", err)
@@ -84,17 +84,17 @@ func (s *Server) Listen(t testing.TB) {
 	s.running.Go(s.accept)
 }
 
-// Path is that of the socket.
+// Path returns the path of the socket.
 func (s *Server) Path() string { return s.path }
 
-// Handle sets the handler of a command; nil makes the command unknown.
+// Handle sets the handler for a command. A nil handler makes the command unknown.
 func (s *Server) Handle(command string, h Handler) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.handlers[command] = h
 }
 
-// Return lets a command return value.
+// Return makes a command return value.
 func (s *Server) Return(command string, value any) {
 	s.Handle(command, func(*Call) (any, error) { return value, nil })
 }
@@ -112,7 +112,7 @@ func (s *Server) Emit(event string, data any) {
 	s.Send(mustEncode(message))
 }
 
-// Send sends any bytes to the client, if there is one.
+// Send sends raw bytes to the client, if there is one.
 func (s *Server) Send(raw []byte) {
 	s.mu.Lock()
 	client := s.client
@@ -124,8 +124,8 @@ func (s *Server) Send(raw []byte) {
 	}
 }
 
-// Calls are the commands of that name so far; "" is every command. Those of a
-// frozen server and qmp_capabilities are not among them.
+// Calls returns the calls of a command so far, or of all commands for "". It omits qmp_capabilities
+// and commands that a frozen server has not processed.
 func (s *Server) Calls(command string) []*Call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -138,8 +138,8 @@ func (s *Server) Calls(command string) []*Call {
 	return calls
 }
 
-// Freeze makes the server do nothing, with its socket open, as a QEMU that got
-// SIGSTOP. A handler that is running runs on, but its answer waits.
+// Freeze stalls the server with its socket open, like a QEMU that received SIGSTOP. A running
+// handler continues, but its reply is delayed.
 func (s *Server) Freeze() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,7 +151,7 @@ func (s *Server) Freeze() {
 	}
 }
 
-// Thaw ends Freeze.
+// Thaw undoes Freeze.
 func (s *Server) Thaw() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -161,13 +161,13 @@ func (s *Server) Thaw() {
 	}
 }
 
-// thawed waits while the server is frozen.
+// waitThawed blocks while the server is frozen.
 func (s *Server) thawed() {
 	s.gate.RLock()
 	defer s.gate.RUnlock()
 }
 
-// Hangup closes the connection of the client and goes on with the next.
+// Hangup disconnects the current client. The server then accepts the next one.
 func (s *Server) Hangup() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -176,8 +176,8 @@ func (s *Server) Hangup() {
 	}
 }
 
-// Kill ends the server as SIGKILL ends QEMU: the socket's file stays. It waits
-// for handlers, so it must not be called by one: use call.Kill there.
+// Kill stops the server and leaves the socket file behind, as SIGKILL does for QEMU. It waits for
+// handlers, so a handler must use Call.Kill instead.
 func (s *Server) Kill() {
 	s.kill()
 	s.running.Wait()
@@ -201,7 +201,7 @@ func (s *Server) kill() {
 	}
 }
 
-// accept serves one client after the other.
+// accept serves clients one at a time.
 func (s *Server) accept() {
 	for {
 		conn, err := s.listener.AcceptUnix()
