@@ -16,55 +16,59 @@ import (
 	"vmctl/vm/guard"
 )
 
-// ActivityConfig describes how a guest's writes are tracked besides the mirrors.
+// ActivityConfig describes how a guest's disk writes are tracked in addition to the mirrors.
 type ActivityConfig struct {
 	Ledger   *ledger.Ledger
 	Tracking *vm.Tracking
 	// Watch connects to the guard's sentinel.
 	Watch func(context.Context) (io.Closer, error)
-	// HotSet returns the limit of the hot set in bytes.
+	// HotSet returns the maximum size of the hot set in bytes.
 	HotSet func() int64
 }
 
 // Activity is the state of a guest's activity log.
 type Activity struct {
-	Hot    int64  // bytes
-	Reason string // why there is no log; empty: there is one
+	Hot    int64  // size of the hot set in bytes
+	Reason string // why there is no log; empty if the log is active
 }
 
 const (
 	activityTick = time.Second
-	// coolAfter is how long an extent stays hot without a write, and how old QEMU's dirty bitmap gets.
+	// coolAfter is how long an extent stays hot without a write. It is also the age at which QEMU's
+	// dirty bitmaps are rotated.
 	coolAfter = 5 * time.Minute
-	// coolEvery is the least time between two coolings of idle extents.
+	// minCoolInterval is the minimum time between two coolings of idle extents.
 	coolEvery    = time.Minute
 	coolTimeout  = 30 * time.Second
 	rearmBackoff = 10 * time.Second
-	// coolRest is how many times as long as a cooling took the next one waits.
+	// coolBackoffFactor is the wait after a cooling, as a multiple of the time that the cooling
+	// took.
 	coolRest = 4
-	// filterCluster is the filter's granularity. QEMU before 9.0 may abort if a part of a cluster is unlocked.
+	// filterCluster is the filter's granularity. QEMU before 9.0 may abort if only part of a
+	// cluster is unlocked.
 	filterCluster = 64 << 10
 )
 
-// activityLogger keeps the activity log and QEMU's dirty bitmaps in step with the ledger.
+// activityLogger keeps the activity log and QEMU's dirty bitmaps consistent with the ledger.
 type activityLogger struct {
 	ActivityConfig
 	p       *Protector
 	log     *slog.Logger
-	current atomic.Pointer[ledger.ActivityLog] // nil: writes pass unlogged
-	wrote   atomic.Bool                        // since the bitmaps were rotated
-	reason  atomic.Pointer[string]             // why the log does not count; nil: it does
-	stop    func()                             // ends run; nil: it does not run
+	current atomic.Pointer[ledger.ActivityLog] // nil while writes are not logged
+	wrote   atomic.Bool                        // the guest wrote since the last bitmap rotation
+	reason  atomic.Pointer[string]             // why the log is not valid; nil if it is valid
+	stop    func()                             // stops run; nil if run is not running
 
-	// run owns these while it runs.
+	// The run goroutine owns the following fields while it runs.
 	sentinel  io.Closer
 	unlocks   []*nbd.Client
 	rotated   time.Time
 	untracked bool // a disk has no dirty bitmap yet
 }
 
-// newActivityLogger removes the log of an earlier agent, because the filter that it left is
-// answered without logging.
+// newActivityLogger creates a logger and removes any log of a previous agent. That log would be
+// incomplete, because requests from the filter that is still installed are acknowledged without
+// being logged.
 func newActivityLogger(p *Protector) (*activityLogger, error) {
 	a := &activityLogger{ActivityConfig: *p.config.Activity, p: p, log: p.log}
 	a.reason.Store(new("it is being started"))
@@ -79,7 +83,8 @@ func (a *activityLogger) server() *nbd.Server {
 	return nbd.NewServer(exports, a.log)
 }
 
-// intentDevice is the target of a disk's filter. It drops the data.
+// intentDevice is the NBD target of a disk's filter. It logs the range of each write and discards
+// the data.
 type intentDevice struct {
 	a    *activityLogger
 	disk int
@@ -100,7 +105,7 @@ func (d intentDevice) Discard(off, length int64, _ bool) error {
 	return nil
 }
 
-// written is called for each mirrored write.
+// onWrite records a mirrored write.
 func (a *activityLogger) written(disk int, off, length int64) {
 	a.wrote.Store(true)
 	if log := a.current.Load(); log != nil {
@@ -110,7 +115,7 @@ func (a *activityLogger) written(disk int, off, length int64) {
 	}
 }
 
-// start runs the logger while the mirrors are up.
+// start runs the logger in the background. It must run only while the mirrors are active.
 func (a *activityLogger) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -132,7 +137,8 @@ func (a *activityLogger) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		// A QEMU that has ended needs its log: it must not be dropped for the errors of that end.
+		// If QEMU has exited, the log is needed for recovery, so errors caused by the exit must not
+		// remove it.
 		if _, gone := a.p.config.Machine.Doing(ctx); gone != nil {
 			err = nil
 		} else {
@@ -152,7 +158,7 @@ func (a *activityLogger) run(ctx context.Context) {
 	}
 }
 
-// serve creates a log and maintains it until something fails.
+// serve creates a log and maintains it until an operation fails.
 func (a *activityLogger) serve(ctx context.Context) (err error) {
 	log := a.current.Load()
 	if log == nil {
@@ -214,10 +220,10 @@ func (a *activityLogger) create(ctx context.Context) (log *ledger.ActivityLog, e
 	return log, nil
 }
 
-// unlock lets writes to hot extents pass the filter.
+// unlock lets writes to hot extents bypass the filter.
 func (a *activityLogger) unlock(ctx context.Context, log *ledger.ActivityLog) error {
 	for _, client := range a.unlocks {
-		defer context.AfterFunc(ctx, func() { client.Close() })() // a QEMU that hangs answers no trim
+		defer context.AfterFunc(ctx, func() { client.Close() })() // a hung QEMU never answers the trim
 	}
 	if len(a.unlocks) == 0 {
 		return nil
@@ -232,7 +238,7 @@ func (a *activityLogger) unlock(ctx context.Context, log *ledger.ActivityLog) er
 	return nil
 }
 
-// cool replaces the filters, and shrinks the hot set to half of its limit at most.
+// cool replaces the filters and shrinks the hot set to at most half of its limit.
 func (a *activityLogger) cool(ctx context.Context, log *ledger.ActivityLog) error {
 	if err := a.preflush(ctx, log); err != nil {
 		return err
@@ -242,8 +248,8 @@ func (a *activityLogger) cool(ctx context.Context, log *ledger.ActivityLog) erro
 	return a.rotate(ctx, log)
 }
 
-// preflush writes the page cache back while the guest runs, because QEMU holds the guest's I/O
-// and flushes when it replaces a filter.
+// preflush writes back the page cache while the guest runs. QEMU blocks guest I/O and flushes when
+// it replaces a filter, and preflush keeps that stall short.
 func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) (err error) {
 	if len(a.unlocks) == 0 {
 		return nil
@@ -263,8 +269,8 @@ func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) 
 	}
 }
 
-// rotate moves what QEMU's dirty bitmaps have into the stored ledger, and starts new bitmaps.
-// With a log it also installs new filters and completes the cooling.
+// rotate saves the contents of QEMU's dirty bitmaps in the ledger and starts new bitmaps. If log is
+// not nil, rotate also installs new filters and completes the cooling.
 func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, coolTimeout)
 	defer cancel()
@@ -272,7 +278,7 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 	a.wrote.Store(false)
 	var exports []string
 	var bitmap string
-	mayLack := false // a disk's first bitmap lacks earlier writes, which only an intact mirror has reported
+	mayLack := false // a disk's first bitmap omits earlier writes, which only an intact mirror has reported
 	defer func() {
 		if mayLack {
 			err = errors.Join(err, a.Ledger.Invalidate("a mirror failed before QEMU had a dirty bitmap"))
@@ -299,7 +305,7 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 		}
 		a.unlocks = append(a.unlocks, client)
 	}
-	// If the mirrors are intact, the ledger has heard of every write that came before.
+	// If the mirrors are intact, every earlier write has been reported to the ledger.
 	if err := a.p.config.Mirror.Check(ctx); err != nil {
 		return err
 	}
@@ -322,7 +328,7 @@ func (a *activityLogger) closeUnlocks() {
 	a.unlocks = nil
 }
 
-// drop removes the log, and then lets writes pass unlogged.
+// drop removes the log and only then lets writes proceed unlogged.
 func (a *activityLogger) drop(reason string) error {
 	a.reason.Store(&reason)
 	a.closeUnlocks()
@@ -335,8 +341,8 @@ func (a *activityLogger) drop(reason string) error {
 	return nil
 }
 
-// close leaves the log for the ledger if QEMU has ended, and otherwise for the guard to remove.
-// The server must have stopped.
+// close closes the log without removing it. If QEMU has exited, the ledger reads the log; otherwise
+// the guard removes it. The NBD server must already have stopped.
 func (a *activityLogger) close() (err error) {
 	a.closeUnlocks()
 	if log := a.current.Load(); log != nil {
@@ -348,7 +354,7 @@ func (a *activityLogger) close() (err error) {
 	return err
 }
 
-// Activity returns the state of the activity log, or nil for a guest that needs none.
+// Activity returns the state of the activity log, or nil if the guest does not need a log.
 func (p *Protector) Activity() *Activity {
 	if p.activity == nil {
 		return nil

@@ -8,10 +8,11 @@ import (
 	"vmctl/snapshot/mirror"
 )
 
-// HandOverAhead stops the guest, whose memory stays where it is, and has load bring the
-// state of its devices to the peer. Then it calls give, which makes the peer the owner
-// and ends QEMU here. When anything fails, give included, the guest goes on here. ran
-// says whether the guest is to run.
+// SwitchOverPostCopy performs the switchover of a post-copy migration. It pauses the guest and
+// calls load to transfer the device state to the peer; guest memory stays on this host. The
+// wasRunning argument tells load whether the peer should resume the guest. SwitchOverPostCopy then
+// calls transfer, which makes the peer the owner and terminates the local QEMU. If any step fails,
+// including transfer, the guest resumes on this host.
 func (p *Protector) HandOverAhead(ctx context.Context, load func(ctx context.Context, devices []byte, ran bool) error, give func(context.Context) error) error {
 	ahead := func(ctx context.Context) error {
 		if err := p.handOverAhead(ctx, load, give); err != nil {
@@ -54,7 +55,8 @@ func (p *Protector) handOverAhead(ctx context.Context, load func(context.Context
 		if err != nil {
 			return err
 		}
-		// All that the guest has written is there: it was told so only then.
+		// While the disks are in sync, a write is acknowledged only after it reaches the peer, so
+		// the peer has every completed write.
 		if p.replicator != nil && p.replicator.State().Phase != mirror.InSync {
 			return mirror.ErrNotInSync
 		}

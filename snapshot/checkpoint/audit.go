@@ -10,23 +10,24 @@ import (
 	"vmctl/snapshot/replica"
 )
 
-// The audit checks the tracker: it hashes the guest's memory at a fixed rate, between checkpoints.
+// The audit verifies the dirty-page tracker by hashing guest memory at a fixed rate between
+// checkpoints.
 const (
-	auditRate  = 32 << 20         // bytes a second: 16 GiB in 9 minutes, for about 1 % of a core
-	auditSlice = 4 << 20          // delays a checkpoint by a millisecond at most
-	auditShare = 25               // a slow or busy host spends no more than this part of its time on it
-	auditSweep = 10 * time.Second // from one start at the first page to the next, at least
+	auditRate  = 32 << 20         // bytes per second: 16 GiB in 9 minutes, at about 1 % of a core
+	auditSlice = 4 << 20          // bytes per step; delays a checkpoint by at most a millisecond
+	auditShare = 25               // a slow or busy host spends at most 1/25 of its time on the audit
+	auditSweep = 10 * time.Second // minimum time between the starts of two sweeps
 )
 
-// auditor is where the audit stands. The checkpoints' goroutine owns it.
+// auditor is the progress of the audit. The checkpoint loop owns it.
 type auditor struct {
-	last   time.Time // up to which the rate is used up
-	began  time.Time // of the present sweep
-	sweeps int       // that are complete
-	missed bool      // a page, at some time
+	last   time.Time // the rate budget is spent up to this time
+	began  time.Time // start of the current sweep
+	sweeps int       // number of completed sweeps
+	missed bool      // the tracker has missed a page at least once
 }
 
-// audit does the part that is due, and says whether the replica needs a repair.
+// audit runs the next audit step if it is due, and reports whether the replica needs a repair.
 func (p *Protector) audit(now time.Time) (repair bool, err error) {
 	due := min(int64(now.Sub(p.auditor.last).Seconds()*auditRate), auditSlice)
 	if due < auditSlice/4 {
@@ -35,7 +36,7 @@ func (p *Protector) audit(now time.Time) (repair bool, err error) {
 	select {
 	case p.using <- struct{}{}:
 		defer func() { <-p.using }()
-	default: // a snapshot has the guest
+	default: // a snapshot is capturing the guest
 		return false, nil
 	}
 	p.auditor.last = now
@@ -62,15 +63,16 @@ func (p *Protector) auditBytes(now time.Time, bytes int64) (repair bool, err err
 	return false, err
 }
 
-// MemoryVerified is what a comparison of the guest's memory with its replica has found, in bytes.
+// MemoryVerification is the result of comparing guest memory with the replica. Compared and
+// Differed are in bytes.
 type MemoryVerified struct {
 	Compared, Differed int64
-	Missed             bool // the tracker had missed a page
+	Missed             bool // the dirty-page tracker had missed a page
 }
 
-// VerifyMemory audits all of the guest's memory, and then compares the replica's memory with what
-// was sent to it. Checkpoints continue meanwhile, and one of them has repaired what differed when it
-// returns. each is called between two steps.
+// VerifyMemory audits all guest memory and then compares the replica's memory with what was sent to
+// it. Checkpoints continue meanwhile, and a checkpoint has repaired any differences by the time
+// VerifyMemory returns. progress is called after each step.
 func (p *Protector) VerifyMemory(ctx context.Context, each func(MemoryVerified)) (v MemoryVerified, err error) {
 	if p.sender == nil {
 		return v, nil
@@ -101,13 +103,14 @@ func (p *Protector) VerifyMemory(ctx context.Context, each func(MemoryVerified))
 			return c.Differed > 0, err
 		})
 	}
-	if err == nil && (v.Missed || v.Differed > 0) { // the repair comes before the next step
+	if err == nil && (v.Missed || v.Differed > 0) { // an empty task waits for the repairing checkpoint
 		err = p.between(ctx, func(context.Context) (bool, error) { return false, nil })
 	}
 	return v, err
 }
 
-// errand is work for the goroutine that takes checkpoints. do says whether one is due at once.
+// loopTask is work for the checkpoint loop. Its do function reports whether a checkpoint is due
+// immediately.
 type errand struct {
 	do   func(context.Context) (due bool, err error)
 	done chan error // capacity 1
@@ -115,7 +118,8 @@ type errand struct {
 
 var errLinkEnded = fmt.Errorf("%w: it has ended", replica.ErrLink)
 
-// between runs do between two checkpoints. It needs a link.
+// runBetweenCheckpoints runs do in the checkpoint loop, between two checkpoints. It fails if there
+// is no link to the peer.
 func (p *Protector) between(ctx context.Context, do func(context.Context) (bool, error)) error {
 	p.mu.Lock()
 	loop := p.loop
@@ -134,7 +138,7 @@ func (p *Protector) between(ctx context.Context, do func(context.Context) (bool,
 	}
 }
 
-// run does an errand. An error ends the link.
+// runTask runs a task in the checkpoint loop. An error that it returns closes the link.
 func (p *Protector) run(ctx context.Context, e errand) (due bool, err error) {
 	release, err := p.use(ctx)
 	if err == nil {

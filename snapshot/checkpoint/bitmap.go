@@ -9,8 +9,8 @@ import (
 	"vmctl/vm"
 )
 
-// ReadBitmaps returns what QEMU's dirty bitmaps have. A disk without a bitmap has no entry.
-// See blocks.Tracking.ReadBitmaps for the label.
+// ReadBitmaps returns the ranges that QEMU's dirty bitmaps mark as written. A disk without a bitmap
+// has no entry. See vm.Tracking.ReadBitmaps for the meaning of label.
 func ReadBitmaps(ctx context.Context, t *vm.Tracking, label string) (ledger.Maps, error) {
 	written := ledger.Maps{}
 	err := t.ReadBitmaps(ctx, label, func(disk, export string) (err error) {
@@ -40,8 +40,8 @@ func ReadBitmaps(ctx context.Context, t *vm.Tracking, label string) (ledger.Maps
 	return written, err
 }
 
-// AbsorbBitmaps moves QEMU's dirty bitmaps into the ledger, for a guest without mirrors.
-// Writes that race with it stay in the new bitmap.
+// AbsorbBitmaps moves the contents of QEMU's dirty bitmaps into the ledger, for a guest without
+// mirrors. Concurrent writes stay in the new bitmap.
 func AbsorbBitmaps(ctx context.Context, t *vm.Tracking, book *ledger.Ledger) error {
 	if len(t.Disks) == 0 {
 		return nil
@@ -50,7 +50,8 @@ func AbsorbBitmaps(ctx context.Context, t *vm.Tracking, book *ledger.Ledger) err
 	for _, d := range t.Disks {
 		disks = append(disks, d.Name)
 	}
-	// A new bitmap would make a disk that has none look tracked, so the ledger learns that first.
+	// A new bitmap would make an untracked disk look tracked, so the ledger must record untracked
+	// disks before the rotation.
 	absorb := func() error {
 		written, err := ReadBitmaps(ctx, t, "absorb")
 		if err != nil {
@@ -72,7 +73,8 @@ func AbsorbBitmaps(ctx context.Context, t *vm.Tracking, book *ledger.Ledger) err
 	return t.DropBitmaps(ctx, bitmap)
 }
 
-// unmirror is called before the mirrors are taken down.
+// beforeMirrorsStop records that writes may bypass the mirrors from now on. Call it before stopping
+// the mirrors.
 func (p *Protector) unmirror(why string) error {
 	if p.activity == nil {
 		return p.replicator.Recheck()
@@ -81,7 +83,8 @@ func (p *Protector) unmirror(why string) error {
 	return errors.Join(p.replicator.Unmirror(), p.activity.drop(why))
 }
 
-// remirror is called when the mirrors run. kept says that they are those of an earlier agent.
+// afterMirrorsStart resumes write tracking once the mirrors are running. adopted means that a
+// previous agent started them.
 func (p *Protector) remirror(ctx context.Context, kept bool) error {
 	if p.activity == nil {
 		return nil
@@ -95,7 +98,7 @@ func (p *Protector) remirror(ctx context.Context, kept bool) error {
 	} else if err := p.replicator.Remirror(written); err != nil {
 		return err
 	}
-	if p.activity.untracked = len(written) < len(p.config.Disks); p.activity.untracked { // stored before the disk gets a bitmap and looks tracked
+	if p.activity.untracked = len(written) < len(p.config.Disks); p.activity.untracked { // save before the disk gets a bitmap and looks tracked
 		if err := p.activity.Ledger.Save(); err != nil {
 			return err
 		}
@@ -104,7 +107,8 @@ func (p *Protector) remirror(ctx context.Context, kept bool) error {
 	return nil
 }
 
-// ShareChanges has the replica track the ledger's newest snapshots soon.
+// ShareChanges asks the replica to start tracking changes since the ledger's newest snapshots. It
+// does not wait.
 func (p *Protector) ShareChanges() {
 	if p.replicator != nil {
 		p.replicator.Renew()

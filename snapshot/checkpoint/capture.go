@@ -13,38 +13,38 @@ import (
 	"vmctl/snapshot/mirror"
 )
 
-// retryCheckpoint is the wait after a checkpoint that was left out.
+// checkpointRetryInterval is the wait after a skipped checkpoint.
 const retryCheckpoint = 100 * time.Millisecond
 
-// Report says what the newest committed checkpoint was and cost.
+// Report describes a committed checkpoint and its cost.
 type Report struct {
 	Sequence  uint64
-	Time      time.Time     // of the pause
-	Before    time.Duration // from its beginning until the pause
-	Pause     time.Duration // the guest was stopped
-	Bytes     int64         // RAM and device state sent
+	Time      time.Time     // when the guest was paused
+	Before    time.Duration // from the start of the checkpoint to the pause
+	Pause     time.Duration // how long the guest was paused
+	Bytes     int64         // bytes of RAM and device state sent
 	Full      bool
-	Copied    uint64        // pages copied in the pause
-	Span      time.Duration // since the pause of the one before; 0: there is none
-	Sent      time.Duration // from the first byte to the peer's word that it has it
-	Waited    time.Duration // of Sent, to send no faster than allowed
-	Held      time.Duration // of the pause, to slow the guest
-	Memory    int64         // bytes of the pages sent, as the guest has them
-	Rate      int64         // of those a second that have got through where there was much to send; 0: not known
-	Throttled float64       // the part of its time that the guest was stopped during pre-copy
+	Copied    uint64        // pages copied during the pause
+	Span      time.Duration // time since the previous checkpoint's pause; 0 for the first
+	Sent      time.Duration // from the first byte to the peer's acknowledgement
+	Waited    time.Duration // part of SendTime spent in the rate limiter
+	Held      time.Duration // part of Pause added to slow the guest down
+	Memory    int64         // uncompressed size of the pages sent
+	Rate      int64         // uncompressed bytes per second, measured on large transfers; 0 if unknown
+	Throttled float64       // fraction of time that the guest was paused during pre-copy
 
 	rates rates
-	lost  time.Duration // by the guest, for an attempt that has failed
+	lost  time.Duration // time that a failed attempt cost the guest
 }
 
-// checkpoints takes one after the other.
+// checkpointLoop takes checkpoints one after another until ctx ends or the link fails.
 func (p *Protector) checkpoints(ctx context.Context, interval func() time.Duration) error {
 	synced, gated := false, false
 	take := p.checkpoint
-	var counting chan error // has the outcome of a Synced that is under way
+	var counting chan error // receives the result of a Synced call in progress
 	ctx, cancel := context.WithCancel(ctx)
 	var telling sync.WaitGroup
-	defer telling.Wait() // or the replica might count after the link has ended
+	defer telling.Wait() // otherwise the replica could be marked in sync after the link has closed
 	defer cancel()
 	p.told = nil
 	held := p.config.Output == nil
@@ -76,8 +76,8 @@ func (p *Protector) checkpoints(ctx context.Context, interval func() time.Durati
 			if held && starved(p, skipping) {
 				return fmt.Errorf("the guest's output has waited too long for a checkpoint: %w", err)
 			}
-			// Its pages go with the next one. A discard in the guest has a part
-			// of a disk compared again, which takes a moment.
+			// The skipped checkpoint's pages are sent with the next checkpoint. One cause is a
+			// discard in the guest, which triggers a brief resync of part of a disk.
 			p.log.Info("checkpoint skipped", "reason", err)
 			if overrun {
 				failures++
@@ -92,8 +92,8 @@ func (p *Protector) checkpoints(ctx context.Context, interval func() time.Durati
 			p.report(report)
 		}
 		if !held && !passing {
-			// What the guest sends does not wait for the first checkpoint, which has all of its
-			// memory.
+			// Output buffering starts only after the first checkpoint, which carries all of guest
+			// memory and would delay output for too long.
 			again, err := p.config.Output.Hold(ctx)
 			if err != nil {
 				return err
@@ -104,7 +104,7 @@ func (p *Protector) checkpoints(ctx context.Context, interval func() time.Durati
 		}
 		if !synced && !passing {
 			synced = true
-			if gated { // output needs checkpoints while the peer stores that its replica counts
+			if gated { // buffered output needs checkpoints while the peer records that it is in sync
 				counting = make(chan error, 1)
 				take = func(ctx context.Context) (Report, error) { return checkpointFor(ctx, p, nil) }
 				telling.Go(func() { counting <- p.config.Synced(ctx) })
@@ -114,7 +114,7 @@ func (p *Protector) checkpoints(ctx context.Context, interval func() time.Durati
 		}
 		if counting != nil {
 			p.waits = began
-			select { // no rest, for nothing is handed over yet
+			select { // skip waitForNextCheckpoint: no switchover may start yet
 			case err := <-counting:
 				if err != nil {
 					return err
@@ -130,14 +130,15 @@ func (p *Protector) checkpoints(ctx context.Context, interval func() time.Durati
 	}
 }
 
-// StrictOutput is an Output that may stay held when the link has ended.
+// StrictOutput is an Output that can keep buffering after the link has closed.
 type StrictOutput interface {
 	Output
 	Strict() bool
 }
 
-// starved says that the link is to end, so that output leaves which has had no checkpoint
-// since then. Where it would not leave, the replica had better go on counting.
+// isOutputStarved reports whether buffered output has waited so long for a checkpoint that the link
+// should be closed to release the output. It returns false for strict output: closing the link
+// would release nothing and would only make the replica outdated.
 func starved(p *Protector, since time.Time) bool {
 	if output, ok := p.config.Output.(StrictOutput); ok && output.Strict() {
 		return false
@@ -145,12 +146,12 @@ func starved(p *Protector, since time.Time) bool {
 	return p.budget().Latency > 0 && time.Since(since) > cmp.Or(p.config.patience, ackTimeout)
 }
 
-// decided is how long whoever moves a guest has after a checkpoint to say that no other is
-// needed.
+// migrationDecisionDelay is the time after each checkpoint in which a migration can decide to
+// switch over instead of waiting for another checkpoint.
 const decided = 5 * time.Millisecond
 
-// rest waits for the next checkpoint's time, which a move brings forward, or does what else
-// needs the sender. An error ends the link.
+// waitForNextCheckpoint waits until the next checkpoint is due, which is sooner during a migration.
+// Meanwhile it serves the other requests that need the sender. An error closes the link.
 func (p *Protector) rest(ctx context.Context, next func() time.Time) error {
 	if p.pace().Interval > 0 {
 		least, due := time.Now().Add(decided), next
@@ -200,7 +201,7 @@ func (p *Protector) rest(ctx context.Context, next func() time.Time) error {
 	}
 }
 
-// waits tells when output begins to wait.
+// outputPending returns output's Pending channel, or nil if output is nil.
 func waits(output Output) <-chan time.Time {
 	if output == nil {
 		return nil
@@ -208,8 +209,8 @@ func waits(output Output) <-chan time.Time {
 	return output.Waits()
 }
 
-// tellEvery is how often the peer hears of the guest's connections between two
-// checkpoints, if they have changed.
+// connectionsInterval is how often changes to the guest's open connections are sent to the peer
+// between two checkpoints.
 const tellEvery = 100 * time.Millisecond
 
 func (p *Protector) tellConnections(ctx context.Context) error {
@@ -224,12 +225,13 @@ func (p *Protector) tellConnections(ctx context.Context) error {
 	return p.sender.Tell(ctx, open)
 }
 
-// checkpoint captures one and sends it.
+// checkpoint captures a checkpoint and sends it.
 func (p *Protector) checkpoint(ctx context.Context) (Report, error) {
 	return checkpointFor(ctx, p, p.config.Detached)
 }
 
-// checkpointFor is checkpoint. detached says whether the peer may drop the one it has; nil: no.
+// takeCheckpoint implements checkpoint. isOutdated reports whether the peer may discard its current
+// checkpoint; nil means that it may not.
 func checkpointFor(ctx context.Context, p *Protector, detached func() bool) (Report, error) {
 	release, err := p.use(ctx)
 	if err != nil {
@@ -245,8 +247,8 @@ func checkpointFor(ctx context.Context, p *Protector, detached func() bool) (Rep
 		}
 		return Report{lost: lost}, fmt.Errorf("take a checkpoint: %w", err)
 	}
-	// A mirror that has failed stays so. Neither the guest nor the way to the peer need wait
-	// for the answer.
+	// A failed mirror stays failed, so the check can run after the pause and in parallel with the
+	// transfer.
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	var failed error
@@ -274,7 +276,8 @@ func checkpointFor(ctx context.Context, p *Protector, detached func() bool) (Rep
 		Memory: int64(sent.Pages) * memory.PageSize, Rate: sent.Rate}, nil
 }
 
-// capture takes a numbered checkpoint of the guest, which goes on.
+// captureCheckpoint runs pre-copy, assigns a sequence number and captures the guest, which then
+// resumes.
 func (p *Protector) capture(ctx context.Context, outdated bool) (taken instant, err error) {
 	taken.Outdated = outdated
 	if err := p.sender.Reserve(ctx, outdated); err != nil {

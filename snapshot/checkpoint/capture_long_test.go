@@ -13,8 +13,8 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// The pause of a guest that writes much copies little, and what the replica
-// gets is the memory of the pause.
+// TestCheckpointsOfABusyGuest checks that a guest with a high dirty rate has few pages copied
+// during the pause, and that the replica receives the memory as of the pause.
 func TestCheckpointsOfABusyGuest(t *testing.T) {
 	const size = 32 << 20
 	g := newFakeGuest(t, size, touch(1))
@@ -23,7 +23,7 @@ func TestCheckpointsOfABusyGuest(t *testing.T) {
 	if _, err := p.sender.Attach(t.Context(), stream); err != nil {
 		t.Fatal(err)
 	}
-	const interval = 4000 // pages written from one checkpoint to the next
+	const interval = 4000 // pages written between two checkpoints
 	for n := range 12 {
 		for range interval {
 			g.write(g.ram)
@@ -41,7 +41,7 @@ func TestCheckpointsOfABusyGuest(t *testing.T) {
 	}
 }
 
-// slowConn passes a number of bytes a second.
+// slowConn limits writes to rate bytes per second.
 type slowConn struct {
 	net.Conn
 	rate float64
@@ -52,8 +52,8 @@ func (c slowConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// A link that is too slow for what the guest writes lengthens the interval, not
-// the pause, and nothing piles up.
+// TestSlowLinkLengthensTheInterval checks that a link slower than the guest's dirty rate lengthens
+// the interval rather than the pause, and that no backlog builds up.
 func TestSlowLinkLengthensTheInterval(t *testing.T) {
 	const size, rate, most = 8 << 20, 8 << 20, 4
 	g := newFakeGuest(t, size, touch(20))
@@ -88,7 +88,7 @@ func TestSlowLinkLengthensTheInterval(t *testing.T) {
 		}
 		stopped, all = stopped+r.Pause, all+apart
 	}
-	// Sending while the guest is stopped would be nearly all of the time.
+	// If pages were sent during the pause, the guest would be paused nearly all the time.
 	if stopped > all/2 {
 		t.Errorf("stopped for %v of %v", stopped, all)
 	}

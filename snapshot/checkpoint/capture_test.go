@@ -23,23 +23,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fakeGuest is a guest without QEMU: memory that a goroutine writes to unless
-// it is stopped.
+// fakeGuest simulates a guest without QEMU. A goroutine writes to its memory unless the guest is
+// paused.
 type fakeGuest struct {
-	world    sync.Mutex // held while stopped, and by the writer at work
+	world    sync.Mutex // held during a pause and during each write
 	ram      []byte
 	path     string
-	ended    bool // the guard ends the next pause
+	ended    bool // makes the next pause expire at the guard
 	running  atomic.Bool
-	instant  []byte // memory of the last pause
+	instant  []byte // memory at the last pause
 	write    func(ram []byte)
-	devices  func(context.Context) ([]byte, error) // nil: at once
-	stopping func()                                // the last thing that it does before a pause
-	fellBack func(error)                           // nil: the test fails
-	peeking  func()                                // called when a pause asks the tracker
+	devices  func(context.Context) ([]byte, error) // if nil, SaveDevices returns immediately
+	stopping func()                                // the guest's last action before a pause
+	fellBack func(error)                           // called on a fallback to hashing; if nil, the test fails
+	peeking  func()                                // called when a pause queries the tracker
 	replica  *replica.Replica
-	paused   bool     // by its user
-	orders   []string // what the guest and its guard were told
+	paused   bool     // paused by the user
+	orders   []string // commands sent to the guest and its guard
 }
 
 func newFakeGuest(t testing.TB, size int, write func([]byte)) *fakeGuest {
@@ -63,7 +63,7 @@ func newFakeGuest(t testing.TB, size int, write func([]byte)) *fakeGuest {
 	return g
 }
 
-// work writes until ctx ends.
+// work writes to memory until ctx ends.
 func (g *fakeGuest) work(ctx context.Context) {
 	for ctx.Err() == nil {
 		g.world.Lock()
@@ -119,7 +119,8 @@ func (g *fakeGuest) Exclusive(ctx context.Context, f func(context.Context) error
 	return f(ctx)
 }
 
-// protect joins the guest to a replica; slow, if not nil, is between.
+// protect creates a Protector and a replica for the guest. slow, if not nil, wraps the connection
+// between them.
 func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protector, Dial) {
 	t.Helper()
 	dir := filepath.Dir(g.path)
@@ -132,7 +133,7 @@ func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protec
 		UUID: "g", Epoch: 1, RAM: g.path, RAMSize: int64(len(g.ram)), Counter: filepath.Join(dir, "counter"), PID: os.Getpid(),
 		Machine: g, Synced: func(context.Context) error { return nil },
 		Dirty: g.dirtyLog(t), Log: slog.New(slog.DiscardHandler),
-		patience: time.Hour, // how fast this machine is under the race detector is not in question here
+		patience: time.Hour, // the tests must not depend on speed under the race detector
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -154,7 +155,7 @@ func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protec
 	}
 }
 
-// checkpoint takes one without waiting for the next one's time.
+// checkpoint takes a checkpoint immediately.
 func (g *fakeGuest) checkpoint(t testing.TB, p *Protector) Report {
 	t.Helper()
 	report, err := p.checkpoint(t.Context())
@@ -165,8 +166,8 @@ func (g *fakeGuest) checkpoint(t testing.TB, p *Protector) Report {
 	return report
 }
 
-// touch changes n pages of its own each time, so that they are seldom written
-// twice between two pauses.
+// touch returns a writer that changes n different pages on each call, so that a page is rarely
+// written twice between two pauses.
 func touch(n int) func([]byte) {
 	next := 0
 	return func(ram []byte) {
@@ -179,7 +180,7 @@ func touch(n int) func([]byte) {
 	}
 }
 
-// dirtyLog tracks the guest as the agent tracks QEMU.
+// dirtyLog tracks the guest's memory in the same way that the agent tracks QEMU's.
 func (g *fakeGuest) dirtyLog(t testing.TB) *memory.DirtyLog {
 	return memory.NewDirtyLog(uint64(len(g.ram))/memory.PageSize, func() (memory.Tracker, error) {
 		mode, err := uffd.Supported()
@@ -207,7 +208,7 @@ func (g *fakeGuest) dirtyLog(t testing.TB) *memory.DirtyLog {
 	})
 }
 
-// peeking calls before in each pause.
+// hookedTracker calls before whenever a pause queries the tracker.
 type peeking struct {
 	memory.Tracker
 	before func()
@@ -225,7 +226,7 @@ func (g *fakeGuest) replicaPath(t testing.TB) string {
 	return status.RAMPath
 }
 
-// isReplicated checks that the replica has the memory of the last pause.
+// requireReplicated fails the test unless the replica has the memory of the last pause.
 func (g *fakeGuest) isReplicated(t testing.TB) {
 	t.Helper()
 	if got, err := os.ReadFile(g.replicaPath(t)); err != nil || !bytes.Equal(got, g.instant) {
@@ -233,7 +234,7 @@ func (g *fakeGuest) isReplicated(t testing.TB) {
 	}
 }
 
-// writeBehindTheBack changes a file where no page table notices.
+// writeUntracked modifies a file without going through the tracked mapping.
 func writeBehindTheBack(t testing.TB, path string, offset int64) {
 	t.Helper()
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
@@ -242,7 +243,8 @@ func writeBehindTheBack(t testing.TB, path string, offset int64) {
 	must(t, errors.Join(err, file.Close()))
 }
 
-// lateGuard is one whose answer to a beginning came too late, if late.
+// lateGuard simulates a guard that answers BeginPause too late (late), or a QEMU that hangs in
+// Continue (hangs).
 type lateGuard struct {
 	*fakeGuest
 	late, open, hangs bool
@@ -272,13 +274,14 @@ func (g *lateGuard) Continue(ctx context.Context) error {
 	if g.hangs {
 		g.hangs = false
 		<-ctx.Done()
-		_ = g.fakeGuest.Continue(context.WithoutCancel(ctx)) // QEMU has read it
+		_ = g.fakeGuest.Continue(context.WithoutCancel(ctx)) // QEMU did receive the command
 		return ctx.Err()
 	}
 	return g.fakeGuest.Continue(ctx)
 }
 
-// A QEMU that does not answer for as long as it is asked must not leave the pause open.
+// TestPauseIsClosedThoughQEMUHangs checks that the pause is closed at the guard even if QEMU does
+// not answer before the timeout.
 func TestPauseIsClosedThoughQEMUHangs(t *testing.T) {
 	t.Parallel()
 	g := newFakeGuest(t, 1<<20, nil)
@@ -296,8 +299,8 @@ func TestPauseIsClosedThoughQEMUHangs(t *testing.T) {
 	}
 }
 
-// A guard that was stopped for a while begins the pause all the same, later: it must
-// not keep every one after it from being begun.
+// TestPauseIsClosedAfterLateGuardReply checks that a pause which a stalled guard opens late does
+// not block all later pauses.
 func TestPauseThatBeganUnheardIsClosed(t *testing.T) {
 	g := newFakeGuest(t, 1<<20, nil)
 	p, dial := g.protect(t, nil)

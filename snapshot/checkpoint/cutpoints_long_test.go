@@ -23,19 +23,17 @@ var (
 	cutEnding    = flag.String("cuts.ending", "", "the only ending of TestCutAtEveryChange")
 )
 
-// TestCutAtEveryChange ends the world at every change that the receiving side
-// makes to a file - every write, sync, rename and removal of undo logs, staging,
-// commit, retiring, generation and takeover - once as the death of the process,
-// and several times as a power cut, which may drop or tear whatever was not
-// synced. What is there when it is opened again is a legal state.
-//
-//   - process: checkpoint N or the one under way, memory and disks of the same
-//     one; booted, every acknowledged write;
-//   - power: never resumed (its memory is gone); everything that a commit, a flush
-//     or a fence has acknowledged is there; a takeover that had begun to roll back
-//     leaves all disks at N, or none touched; it can be a replica again;
-//   - in a resync, both: the disks as they were before it, or all that is
-//     acknowledged once it is over, never a mixture.
+// TestCutAtEveryChange interrupts the secondary at every file operation: each write, sync, rename
+// and removal for undo logs, staging, commit, retirement, generations and promotion. Each point is
+// tested once as a process crash and several times as a power cut, which may drop or tear unsynced
+// data. The reopened replica must be in a valid state:
+//   - After a process crash, the replica has checkpoint N or the checkpoint in progress, with
+//     matching memory and disks. If it is booted instead, it has every acknowledged write.
+//   - After a power cut, the replica is never resumed, because its memory is gone. It has
+//     everything that a commit, flush or fence acknowledged. An interrupted rollback leaves all
+//     disks at N or all untouched. Replication can start again.
+//   - After either failure during a resync, the disks have their state from before the resync or,
+//     once the resync is complete, all acknowledged writes. They never have a mixture.
 func TestCutAtEveryChange(t *testing.T) {
 	var points, syncs atomic.Int64
 	t.Run("cut", func(t *testing.T) {
@@ -46,7 +44,7 @@ func TestCutAtEveryChange(t *testing.T) {
 			last := len(lifeOf(t, ending))
 			first := 1
 			if ending != "resume" && ending != "resync" && ending != "grown, booted" {
-				first = last * 4 / 5 // what is before was cut with the other ending
+				first = last * 4 / 5 // the "resume" ending covers the earlier points
 			}
 			for lane := range cutLanes {
 				t.Run(fmt.Sprintf("%s %d", ending, lane), func(t *testing.T) {
@@ -64,10 +62,10 @@ func TestCutAtEveryChange(t *testing.T) {
 	}
 }
 
-// cutLanes is how many tests share the points of an ending.
+// cutWorkers is the number of parallel subtests that share the cut points of one ending.
 const cutLanes = 4
 
-// cutAt ends the world at one change, and in the middle of it if it is a write.
+// cutAt tests a failure at one file operation. For a write it also tests a torn write.
 func cutAt(t *testing.T, ending string, at int, points, syncs *atomic.Int64) {
 	for _, torn := range []bool{false, true} {
 		c := newCut(t, ending, at, torn)
@@ -78,7 +76,7 @@ func cutAt(t *testing.T, ending string, at int, points, syncs *atomic.Int64) {
 		if strings.HasPrefix(c.what, "sync") || strings.HasPrefix(c.what, "rename") {
 			syncs.Add(1)
 		}
-		c.power(uint64(at % 2)) // all or nothing
+		c.power(uint64(at % 2)) // keep all unsynced data, or none
 		for seed := range uint64(*cutsPerPoint - 1) {
 			c.power(2 + uint64(at) + seed)
 		}
@@ -86,7 +84,7 @@ func cutAt(t *testing.T, ending string, at int, points, syncs *atomic.Int64) {
 	}
 }
 
-// lifeOf is what a life changes when nothing happens to it.
+// traceScenario returns the file operations of an uninterrupted scenario.
 func lifeOf(t *testing.T, ending string) []string {
 	t.Helper()
 	dir := shmtest.TempDir(t)
@@ -101,12 +99,12 @@ func lifeOf(t *testing.T, ending string) []string {
 	return p.Trace()
 }
 
-// cut is a life that was cut off.
+// cut is a scenario that was interrupted.
 type cut struct {
 	*teller
 	dir  string
 	p    *durabletest.Platter
-	what string // the change that was not made
+	what string // describes the interrupted operation
 }
 
 func newCut(t *testing.T, ending string, at int, torn bool) *cut {
@@ -128,7 +126,8 @@ func newCut(t *testing.T, ending string, at int, torn bool) *cut {
 	return c
 }
 
-// at is the same replica elsewhere, after another boot or not.
+// configAt returns the configuration of the same replica in other directories, with the given boot
+// ID.
 func (c *cut) at(root, ram, bootID string) ReplicaConfig {
 	config := replicaIn(root, ram)
 	config.BootID = bootID
@@ -138,7 +137,7 @@ func (c *cut) at(root, ram, bootID string) ReplicaConfig {
 	return config
 }
 
-// death opens what the death of the process left.
+// checkProcessCrash reopens and checks the files that a process crash leaves.
 func (c *cut) death() {
 	t := c.t
 	t.Helper()
@@ -166,7 +165,7 @@ func (c *cut) death() {
 	}
 }
 
-// resumed takes a replica over and looks at what it gives.
+// checkResume promotes a replica and checks the checkpoint that it returns.
 func (c *cut) resumed(s *Replica) error {
 	from, err := s.TakeOver(c.t.Context(), 19)
 	switch {
@@ -177,7 +176,7 @@ func (c *cut) resumed(s *Replica) error {
 		return nil
 	case c.acked == 0 && errors.Is(err, replica.ErrNoCheckpoint):
 		return nil
-	case c.activating && errors.Is(err, replica.ErrMemoryAbsent): // it may run already
+	case c.activating && errors.Is(err, replica.ErrMemoryAbsent): // the guest may already be running
 		return c.writeHistory.follow(s.config.Disks, atMark(c.acked))
 	case err != nil:
 		return err
@@ -197,13 +196,13 @@ func (c *cut) resumed(s *Replica) error {
 	return c.writeHistory.follow(s.config.Disks, atMark(from.Sequence))
 }
 
-// power opens what a power cut left.
+// checkPowerCut reopens and checks the files that a power cut leaves.
 func (c *cut) power(seed uint64) {
 	t := c.t
 	t.Helper()
 	root := filepath.Join(c.dir, fmt.Sprintf("power%d", seed))
 	c.p.Leave(t, seed, root)
-	if seed%4 == 3 { // and again, while it is opened and taken over
+	if seed%4 == 3 { // cut the power again during recovery
 		root = c.again(root, seed)
 	}
 	other := root + "-other"
@@ -222,7 +221,8 @@ func (c *cut) power(seed uint64) {
 	must(t, errors.Join(os.RemoveAll(root), os.RemoveAll(other), os.RemoveAll(other+"-ram"), os.RemoveAll(root+"-ram")))
 }
 
-// again cuts the power once more at a change of the recovery.
+// cutDuringRecovery cuts the power at a random file operation of the recovery, and returns the
+// directory with the resulting files.
 func (c *cut) again(root string, seed uint64) string {
 	p := durabletest.New(c.t, root, 1+c.random.IntN(12), seed%8 == 3)
 	config := c.at(root, root+"-ram", "boot-2")
@@ -242,7 +242,7 @@ func (c *cut) again(root string, seed uint64) string {
 	return root + "-again"
 }
 
-// afterBoot looks at a replica after a boot of its host.
+// checkAfterReboot checks a replica after its host has rebooted.
 func (c *cut) afterBoot(s *Replica) error {
 	status, err := s.Status(c.t.Context())
 	switch {
@@ -269,7 +269,7 @@ func (c *cut) afterBoot(s *Replica) error {
 	return c.booted(s, nothingDurableLost)
 }
 
-// onceMore makes what a power cut left a replica again.
+// checkReprotect checks that the files left by a power cut can serve as a replica again.
 func (c *cut) onceMore(root string) error {
 	config := c.at(root, root+"-ram", "boot-2")
 	sameImages(c.t, config)

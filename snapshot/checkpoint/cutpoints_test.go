@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// endings are the ways in which a replica's life ends.
+// endings maps the name of a scenario to its final step.
 var endings = map[string]func(g *teller) error{
 	"resume": func(g *teller) error {
 		g.taking = true
@@ -33,8 +33,8 @@ var endings = map[string]func(g *teller) error{
 	},
 }
 
-// tell is a replica's life until something fails: it is filled, checkpoints are
-// committed, abandoned and folded, the agent and the links come anew.
+// runScenario drives a replica until a step fails. The default scenario fills the disks, commits,
+// abandons and merges checkpoints, and restarts the agent and the links.
 func (g *teller) tell(ending string) error {
 	var err error
 	if g.s, err = OpenReplica(context.Background(), g.config); err != nil {
@@ -63,13 +63,13 @@ func (g *teller) steps(ending string) []func() error {
 	}
 	return []func() error{
 		g.link, g.fill, func() error { return g.scribble(2) }, g.flush,
-		g.agent, g.checkpoint, // 1: full
+		g.agent, g.checkpoint, // checkpoint 1: full image
 		func() error { return g.scribble(4) }, g.flush, func() error { return g.scribble(2) },
-		g.checkpoint, // 2: a delta
+		g.checkpoint, // checkpoint 2: delta
 		func() error { return g.scribble(2) }, g.abandon, g.abandon,
-		g.checkpoint, // 5: folds 3 and 4 into 2
+		g.checkpoint, // checkpoint 5: merges markers 3 and 4 into 2
 		g.link, func() error { return g.scribble(3) },
-		g.agent, g.checkpoint, // 6: full, of a new agent
+		g.agent, g.checkpoint, // checkpoint 6: full image from a new agent
 		func() error { return g.scribble(3) }, g.abandon, g.flush, func() error { return g.scribble(2) },
 	}
 }

@@ -1,18 +1,17 @@
-// Package checkpoint puts checkpoints together: on the owner a Protector captures
-// RAM, device state and disk marker of one instant and sends them; on the peer
-// a Replica holds disks and replica, and gives out what to resume.
+// Package checkpoint takes continuous checkpoints of a running guest and maintains the guest's
+// replica on the peer. On the owner, a [Protector] captures RAM, device state and a disk marker in
+// one pause and sends them. On the peer, a [Replica] holds the disks and the last checkpoint, and
+// provides the state to resume from after a failover or switchover.
 //
-// The packages beside it do the parts: memory (changed pages), replica (staging and
-// committing), replicator (disk writes), undo (rollback), nbd (QEMU's disk
-// protocol). This package knows the order of steps. It must not know who may own a
-// guest, how the peer is found, or how QEMU is spoken to: it gets a Machine, a
-// Mirror, streams and callbacks.
+// This package orders the steps, and other packages perform them: memory (dirty pages), replica
+// (staging and commit), mirror (disk writes), undo (disk rollback) and nbd (QEMU's disk protocol).
+// It must not know who may own a guest, how to find the peer, or how to talk to QEMU. The caller
+// supplies a [Machine], a [Mirror], streams and callbacks.
 //
 // Invariants:
-//   - the guest is stopped while RAM, device state and marker are taken, and the
-//     guard ends the pause if the agent does not; a checkpoint whose pause was
-//     ended by the guard is thrown away;
-//   - nothing is captured unless every disk's mirror job is ready: a job that
-//     failed has let writes past it, so it is started again and those writes are compared;
-//   - only a guest that this package stopped is continued by it.
+//   - The guest is paused while RAM, device state and the marker are captured. If the agent does
+//     not end the pause in time, the guard resumes the guest and the checkpoint is discarded.
+//   - No checkpoint is committed unless the mirror job of every disk is ready. Writes bypass a
+//     failed job, so the job is restarted and those writes are resynced.
+//   - The package resumes a guest only if it paused that guest itself.
 package checkpoint

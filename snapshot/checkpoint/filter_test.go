@@ -17,7 +17,8 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// intents is a filter's target. It records the megabytes for which QEMU asks.
+// intentRecorder is a filter's NBD target. It records the offset, in MiB, of each write that QEMU
+// announces.
 type intents struct {
 	t     *testing.T
 	image string
@@ -60,7 +61,7 @@ const (
 	oldData, newData = 1, 2
 )
 
-// trackedDisk is a QEMU with one disk, whose nodes are those of the release.
+// trackedDisk is a QEMU with one disk, whose block nodes are laid out as in the previous release.
 type trackedDisk struct {
 	t          *testing.T
 	dir, image string
@@ -82,7 +83,7 @@ func (b *trackedDisk) tracked() *vm.Tracking {
 	}
 }
 
-// filtered gives the disk its Low node and serves the filter's target.
+// filtered adds the disk's Low node and serves the filter's target.
 func (b *trackedDisk) filtered() (*vm.Tracking, *intents) {
 	t, tracking, nodes := b.t, b.tracked(), vm.First(0)
 	raw := func(name, child string) map[string]any {
@@ -143,7 +144,7 @@ func TestUnlockLastsUntilTheNextFilter(t *testing.T) {
 	client, err := nbd.Dial(t.Context(), tracking.Export, exports[0])
 	must(t, err)
 	must(t, errors.Join(client.Trim(4<<20, 4<<20), client.Close()))
-	b.qemu.IO(t, fmt.Sprintf("read -P %d 6M 64k", oldData)) // the trim has not reached the disk
+	b.qemu.IO(t, fmt.Sprintf("read -P %d 6M 64k", oldData)) // the trim did not reach the disk
 	b.writeAt(4, oldData)
 	b.writeAt(8, oldData)
 	target.expect(8)

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// grownSteps are the life of a whole replica whose disks grow: once while it is
-// whole, once in the middle of the resync that follows, until it counts again.
+// growSteps returns a scenario in which the disks grow twice: first while the replica is
+// consistent, then during the resync that follows. It ends with the replica in sync.
 func (g *teller) grownSteps() []func() error {
 	scribble := func(writes int) func() error { return func() error { return g.scribble(writes) } }
 	return []func() error{
@@ -24,8 +24,8 @@ func init() {
 	}
 }
 
-// grow lets go of the replica and opens it with larger disks. That they are to be
-// is durable before the first of them is: config stands for that.
+// grow closes the replica and reopens it with larger disks. In production the new sizes are durable
+// before the first disk grows; g.config plays that role here.
 func (g *teller) grow() error {
 	if err := g.closeSender(); err != nil {
 		return err
@@ -51,7 +51,7 @@ func (g *teller) grow() error {
 	return nil
 }
 
-// grow makes a disk larger, now and at every mark: the new part was empty.
+// grow enlarges a disk in the current state and at every marker. The new sectors are zero.
 func (l *writeHistory) grow(disk string, sectors int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

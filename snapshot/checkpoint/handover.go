@@ -10,26 +10,27 @@ import (
 	"vmctl/snapshot/replica"
 )
 
-// ErrHandedOver ends Protect when the guest was given to the peer.
+// ErrSwitchedOver is returned by Protect after ownership of the guest has been transferred to the
+// peer.
 var ErrHandedOver = errors.New("the guest was handed over to the peer")
 
-// handBound is how long a guest may stand still to be handed over, until its
-// last checkpoint has arrived; then it goes on here.
+// switchoverTimeout is the maximum pause for a switchover, including the transfer of the final
+// checkpoint. After the timeout the guest resumes on this host.
 const handBound = 20 * time.Second
 
-// handing asks the goroutine that takes checkpoints for a last one.
+// switchoverRequest asks the checkpoint loop to perform a switchover.
 type handing struct {
 	ctx  context.Context
 	give func(context.Context, uint64) error
-	// ahead, if set, is done in place of a last checkpoint.
+	// postCopy, if set, runs instead of a final checkpoint.
 	ahead func(context.Context) error
 	done  chan error // capacity 1
 }
 
-// HandOver stops the guest, brings its last checkpoint to the peer, and calls
-// give with its number, which makes the peer the owner and ends QEMU here. When
-// anything fails, give included, the guest goes on here. It needs a link whose
-// replica is complete, and waits for one until ctx ends.
+// SwitchOver pauses the guest, sends a final checkpoint to the peer, and calls transfer with the
+// checkpoint's sequence number. transfer makes the peer the owner and terminates the local QEMU. If
+// any step fails, including transfer, the guest resumes on this host. SwitchOver waits until ctx
+// ends for a link with an in-sync replica.
 func (p *Protector) HandOver(ctx context.Context, give func(ctx context.Context, sequence uint64) error) error {
 	if p.sender == nil {
 		return errors.New("hand the guest over: there are no checkpoints of it")
@@ -55,7 +56,7 @@ func (p *Protector) hand(h handing) error {
 	return p.handOver(h.ctx, h.give)
 }
 
-// handOver is HandOver in the goroutine that takes checkpoints.
+// switchOver is the part of SwitchOver that runs in the checkpoint loop.
 func (p *Protector) handOver(ctx context.Context, give func(context.Context, uint64) error) error {
 	taken := instant{Outgoing: replica.Outgoing{Urgent: true}, copyMemory: func(ctx context.Context) (memory.Stats, error) { return p.copyStopped(ctx, burst) }}
 	err := p.precopyLast(ctx)
@@ -83,8 +84,8 @@ func (p *Protector) handOver(ctx context.Context, give func(context.Context, uin
 	return nil
 }
 
-// letGo gives the guest away if it has stood still all the time: from here on
-// the guard does not continue it any more.
+// transferOwnership calls transfer if the guest has stayed paused throughout. It first closes the
+// pause at the guard, so that the guard can no longer resume the guest.
 func (p *Protector) letGo(ctx context.Context, taken instant, give func(context.Context, uint64) error) error {
 	if taken.ran {
 		ended, err := p.config.Machine.EndPause(ctx, taken.Sequence)
@@ -95,7 +96,7 @@ func (p *Protector) letGo(ctx context.Context, taken instant, give func(context.
 			return errPauseEnded
 		}
 	}
-	p.quiesced.Store(true) // before QEMU is killed
+	p.quiesced.Store(true) // must be set before QEMU is killed
 	err := give(ctx, taken.Sequence)
 	p.quiesced.Store(err == nil)
 	return err

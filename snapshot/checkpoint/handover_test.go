@@ -7,13 +7,14 @@ import (
 	"testing"
 )
 
-// A guest that was given away is not continued here. One that could not be goes on,
-// whatever was told to its guard before.
+// TestGuestStaysPausedAfterSwitchover checks that a guest is not resumed locally after a successful
+// switchover, and is resumed after a failed switchover even if the guard's pause was already
+// closed.
 func TestHandedOverGuestStandsStill(t *testing.T) {
 	refused := errors.New("refused")
 	for _, test := range []struct {
 		name   string
-		ended  bool // by the guard
+		ended  bool // the pause expires at the guard
 		give   error
 		want   error
 		orders []string

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// fakeOutput is held, and tells of each release.
+// fakeOutput is an Output that always buffers, and calls released on each Release.
 type fakeOutput struct {
 	strict   bool
 	released func()
@@ -21,7 +21,8 @@ func (o *fakeOutput) Strict() bool                     { return o.strict }
 
 func everyMillisecond() time.Duration { return time.Millisecond }
 
-// Checkpoints that are skipped for long end the link, if that lets output out.
+// TestSkippedCheckpointsCloseLinkToReleaseOutput checks that a long run of skipped checkpoints
+// closes the link only if that releases buffered output.
 func TestSkippedWhileOutputWaits(t *testing.T) {
 	for name, test := range map[string]struct {
 		latency time.Duration
@@ -57,7 +58,8 @@ func TestSkippedWhileOutputWaits(t *testing.T) {
 	}
 }
 
-// Output goes on leaving while the peer is slow to say that its replica counts.
+// TestOutputIsReleasedWhileSyncedBlocks checks that output keeps being released while the peer is
+// slow to confirm that its replica is in sync.
 func TestReleasedWhileSyncedWaits(t *testing.T) {
 	p, dial := newFakeGuest(t, 1<<20, nil).protect(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)

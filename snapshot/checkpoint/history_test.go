@@ -12,25 +12,25 @@ import (
 
 const sector = 512
 
-// writeHistory knows of every sector of a guest's disks what was ever written to it,
-// in order: a number each, which its content shows; 0 is zeroes.
+// writeHistory records, in order, every write to each sector of a guest's disks. Each write has an
+// ID that fills the sectors it writes; ID 0 means zeros.
 type writeHistory struct {
 	mu    sync.Mutex
 	disks map[string]*diskHistory
 	last  uint64
 	marks map[uint64]map[string]historyMark
 
-	stories map[int]story // see legal
+	stories map[int]story // see checkCrashConsistent
 	tick    int
 }
 
 type diskHistory struct {
-	versions [][]uint64 // of each sector, oldest first
-	acked    []int      // index of the newest acknowledged one
-	promised []int      // index of the newest one that was said to be durable
+	versions [][]uint64 // write IDs of each sector, oldest first
+	acked    []int      // per sector, index of the newest acknowledged version
+	promised []int      // per sector, index of the newest version reported durable
 }
 
-// historyMark is a disk at a marker.
+// historyMark is the state of a disk at a marker.
 type historyMark struct {
 	ids   []uint64
 	acked []int
@@ -49,14 +49,14 @@ func newWriteHistory(disks []DiskImage) *writeHistory {
 	return l
 }
 
-// ledgerWrite is one write: count sectors from first.
+// sectorWrite is a write of count sectors, starting at sector first.
 type ledgerWrite struct {
 	disk         string
 	first, count int
 	id           uint64
 }
 
-// begin notes a write that is on its way; zero writes zeroes.
+// begin records a write that is in flight. If zero is true, the write stores zeros.
 func (l *writeHistory) begin(disk string, first, count int, zero bool) ledgerWrite {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -72,7 +72,7 @@ func (l *writeHistory) begin(disk string, first, count int, zero bool) ledgerWri
 	return w
 }
 
-// some is a random write.
+// beginRandom begins a random write.
 func (l *writeHistory) some(random *rand.Rand) ledgerWrite {
 	name := []string{"d0", "d1"}[random.IntN(2)]
 	sectors := len(l.disks[name].versions)
@@ -80,7 +80,7 @@ func (l *writeHistory) some(random *rand.Rand) ledgerWrite {
 	return l.begin(name, random.IntN(sectors-count+1), count, random.IntN(6) == 0)
 }
 
-// data is what a write writes, nil for zeroes.
+// data returns the write's payload, or nil for a write of zeros.
 func (w ledgerWrite) data() []byte {
 	if w.id == 0 {
 		return nil
@@ -88,7 +88,7 @@ func (w ledgerWrite) data() []byte {
 	return bytes.Repeat(binary.LittleEndian.AppendUint64(nil, w.id), w.count*sector/8)
 }
 
-// done notes that a write was acknowledged. Writes to one sector do not overlap.
+// done records that a write was acknowledged. Writes to the same sector must not be concurrent.
 func (l *writeHistory) done(w ledgerWrite) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -98,7 +98,7 @@ func (l *writeHistory) done(w ledgerWrite) {
 	}
 }
 
-// mark notes what the disks are at a marker; nothing is on its way.
+// mark records the state of the disks at a marker. No write may be in flight.
 func (l *writeHistory) mark(sequence uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -113,8 +113,8 @@ func (l *writeHistory) mark(sequence uint64) {
 	l.marks[sequence] = mark
 }
 
-// promise notes that everything acknowledged before a marker is durable; of
-// marker 0, everything acknowledged.
+// markDurable records that all writes acknowledged before a marker are durable. Sequence 0 means
+// all writes acknowledged so far.
 func (l *writeHistory) promise(sequence uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -129,27 +129,27 @@ func (l *writeHistory) promise(sequence uint64) {
 	}
 }
 
-// rule says what a disk's sector may be.
+// rule returns the write IDs that a sector may contain.
 type rule func(l *writeHistory, disk string, at int) []uint64
 
-// atMark: what it was at a marker.
+// atMark allows only the content at the given marker.
 func atMark(sequence uint64) rule {
 	return func(l *writeHistory, disk string, at int) []uint64 { return l.marks[sequence][disk].ids[at : at+1] }
 }
 
-// nothingAcknowledgedLost: the last acknowledged content or what was on its way.
+// nothingAcknowledgedLost allows the last acknowledged content or a write in flight.
 func nothingAcknowledgedLost(l *writeHistory, disk string, at int) []uint64 {
 	d := l.disks[disk]
 	return d.versions[at][d.acked[at]:]
 }
 
-// nothingDurableLost: the last durable content or anything written since.
+// nothingDurableLost allows the last durable content or any later write.
 func nothingDurableLost(l *writeHistory, disk string, at int) []uint64 {
 	d := l.disks[disk]
 	return d.versions[at][d.promised[at]:]
 }
 
-// follow says where the images break a rule.
+// checkRule returns an error for the first sector of the images that violates rule.
 func (l *writeHistory) follow(images []DiskImage, rule rule) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -10,58 +10,55 @@ import (
 	"vmctl/snapshot/replica"
 )
 
-// errPauseEnded says that the guard continued the guest before its checkpoint
-// was complete.
+// errPauseExpired means that the guard resumed the guest before the capture was complete.
 var errPauseEnded = errors.New("the guard stopped the pause, because it took too long")
 
-// ErrNotYet says that the guest cannot be taken just now.
+// ErrNotYet means that the guest cannot be captured at the moment. The caller should retry later.
 var ErrNotYet = errors.New("no checkpoint is possible yet")
 
-// pauseBound is how long a checkpoint may stop the guest: a dead agent's guest
-// stands still no longer. commandBound bounds each step in it.
+// pauseTimeout is the maximum pause for a checkpoint, even if the agent dies during the pause.
+// commandTimeout limits each step within the pause.
 const (
 	pauseBound   = 2 * time.Second
 	commandBound = 5 * time.Second
 	closeBound   = time.Second
 )
 
-// instant is a guest as it was when it stood still.
+// capturedState is the state of a guest captured in one pause, with the timings of that pause.
 type instant struct {
-	replica.Outgoing               // its Sequence is the caller's
-	ran              bool          // until then: it is to be continued
-	asked            time.Time     // when it was told to stand still
-	bound            time.Duration // of its pause
-	at               time.Time     // when it did
-	pause            time.Duration // until it went on
-	held             time.Duration // of the pause, to slow the guest
-	endTurn          func()        // lets other guests be stopped; nil: it has no turn
-	memory           memory.Stats  // of the pause
-	devices, going   time.Duration // that saving the devices, and going on, took of it
+	replica.Outgoing               // the caller sets Sequence
+	ran              bool          // the guest was running and must be resumed
+	asked            time.Time     // when the pause was requested
+	bound            time.Duration // maximum length of the pause
+	at               time.Time     // when the guest was paused
+	pause            time.Duration // from the request until the guest resumed
+	held             time.Duration // part of pause added to slow the guest down
+	endTurn          func()        // lets other guests pause; nil if no slot is held
+	memory           memory.Stats  // pages copied during the pause
+	devices, going   time.Duration // parts of pause spent saving devices and resuming
 
-	precopy   memory.Stats // of its first pass
-	buffer    allowance    // that pre-copy ended with
-	throttled float64      // see Report
+	precopy   memory.Stats // first pre-copy pass
+	buffer    allowance    // buffer level at the end of pre-copy
+	throttled float64      // see Report.Throttled
 	rates     rates
 
-	// copyMemory copies the dirty pages of the stopped guest.
+	// copyMemory copies the dirty pages of the paused guest.
 	copyMemory func(context.Context) (memory.Stats, error)
-	// kept takes the disks where the guest is for somebody who keeps it; nil: its mirrors are
-	// marked.
+	// captureDisks captures the local disks for a snapshot. If it is nil, a marker is sent through
+	// the mirrors instead.
 	kept func(context.Context) error
 }
 
-// takeInstant takes a guest at one instant: memory, devices, and a mark on every
-// disk. It is the only way to do that.
+// pauseAndCapture captures memory, device state and a marker on every disk in a single pause. All
+// such captures must go through this function, which guarantees the following:
+//   - Nothing else changes the guest's run state during the capture.
+//   - The guest stays paused throughout, for at most timeout. After that the guard resumes the
+//     guest, and the capture fails with errPauseExpired.
+//   - A guest that the user has paused is captured as it is and stays paused.
+//   - A guest that was running is resumed after any failure, even if ctx has ended.
 //
-//   - Nobody else changes the guest's run state meanwhile.
-//   - It stands still while all of it is taken, for bound at most: then the guard
-//     continues it, and what was taken is void, an errPauseEnded.
-//   - Whoever stopped it continues it: a guest that its user has paused is taken as
-//     it is, and left so.
-//   - The guest is resumed whatever fails, also when ctx has ended.
-//
-// give, if not nil, is called at the end, while the guest still stands: if it returns
-// nil the guest is somebody else's, and is not continued here.
+// If transfer is not nil, it is called last, while the guest is still paused. If transfer succeeds,
+// the peer owns the guest and the guest is not resumed here.
 func (p *Protector) takeInstant(ctx context.Context, taken *instant, bound time.Duration, give func(context.Context) error) error {
 	return p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
 		defer func() {
@@ -73,7 +70,7 @@ func (p *Protector) takeInstant(ctx context.Context, taken *instant, bound time.
 			}
 			ended, endErr := p.goOn(ctx, taken)
 			p.work.goOn(p.config.PID)
-			taken.pause = p.work.runs.Sub(taken.asked) // QEMU stops the processors first, then flushes the disks
+			taken.pause = p.work.runs.Sub(taken.asked) // QEMU stops the vCPUs first and then flushes the disks
 			if err == nil && endErr == nil && ended {
 				endErr = errPauseEnded
 			}
@@ -92,7 +89,7 @@ func (p *Protector) takeInstant(ctx context.Context, taken *instant, bound time.
 	})
 }
 
-// withoutWrites runs f while the guest stands still and none of its writes is under way.
+// whilePaused runs f while the guest is paused and has no disk writes in flight.
 func (p *Protector) withoutWrites(ctx context.Context, f func(context.Context) error) error {
 	var pause instant
 	var err error
@@ -116,14 +113,14 @@ func (p *Protector) withoutWrites(ctx context.Context, f func(context.Context) e
 			}
 			pause.ran = true
 		}
-		if err := m.StandStill(ctx); err != nil { // also waits for what a guest that stands still has written
+		if err := m.StandStill(ctx); err != nil { // also drains the writes of a guest that is already paused
 			return err
 		}
 		return f(ctx)
 	})
 }
 
-// number is the next of the pauses and checkpoints, which have one count.
+// nextSequence returns the next sequence number. Pauses and checkpoints share one counter.
 func (p *Protector) number() (uint64, error) {
 	if p.sender != nil {
 		return p.sender.Number()
@@ -135,8 +132,8 @@ func (p *Protector) number() (uint64, error) {
 	return counter.Next(0)
 }
 
-// standStill stops a running guest for bound at most; one that its user paused
-// stays as it is.
+// pauseGuest pauses a running guest for at most timeout. It leaves a guest that the user has paused
+// as it is.
 func (p *Protector) standStill(ctx context.Context, taken *instant, bound time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, commandBound)
 	defer cancel()
@@ -154,7 +151,8 @@ func (p *Protector) standStill(ctx context.Context, taken *instant, bound time.D
 		taken.Lost = p.config.Lost()
 	}
 	taken.asked = time.Now()
-	// A guest that its user paused is not to be continued by the guard either.
+	// The guard must not resume a guest that the user has paused, so the guard is notified only for
+	// a running guest.
 	if running {
 		if err := m.BeginPause(ctx, taken.Sequence, bound); err != nil {
 			p.neverBegun(ctx, taken.Sequence)
@@ -173,20 +171,19 @@ func (p *Protector) standStill(ctx context.Context, taken *instant, bound time.D
 	return nil
 }
 
-// neverBegun closes a pause that could not be begun as far as is known here. If only
-// the answer did not come in time, it is open all the same: no other could be begun
-// until this agent ends.
+// abortPause closes a pause after BeginPause has failed. If only the guard's reply was late, the
+// pause is open at the guard and would block all further pauses until this agent exits.
 func (p *Protector) neverBegun(ctx context.Context, id uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeBound)
 	defer cancel()
 	if _, err := p.config.Machine.EndPause(ctx, id); err != nil {
-		p.log.Debug("a pause that was not begun is not closed", "pause", id, "reason", err) // it was refused, or the guard gets the word late
+		p.log.Debug("a pause that was not begun is not closed", "pause", id, "reason", err) // the guard refused the pause, or will get this request late
 	}
 }
 
-// take does what needs the guest stopped. Devices and memory are taken at the
-// same time: saving a device writes no guest memory, for QEMU's own migration
-// has sent all of the memory by then.
+// capturePaused performs the steps that need the guest to be paused. It saves device state and
+// memory concurrently. That is safe because saving a device never writes to guest memory: QEMU's
+// own migration saves devices after it has sent all memory.
 func (p *Protector) take(ctx context.Context, taken *instant) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, commandBound)
 	defer cancel()
@@ -199,7 +196,7 @@ func (p *Protector) take(ctx context.Context, taken *instant) (err error) {
 			err = taken.kept(ctx)
 		}
 		if err != nil {
-			cancel() // the memory is of no use then
+			cancel() // the memory is useless without the device state
 		}
 		devices <- err
 	}()
@@ -216,14 +213,14 @@ func (p *Protector) take(ctx context.Context, taken *instant) (err error) {
 	return p.replicator.Mark(ctx, taken.Sequence)
 }
 
-// takeMemory copies the guest's memory, and its screen's.
+// captureMemory copies guest memory, including video memory.
 func (p *Protector) takeMemory(ctx context.Context, taken *instant) (memory.Stats, error) {
 	if p.config.Screen != nil {
 		if err := p.config.Screen(ctx); err != nil {
 			return memory.Stats{}, err
 		}
 	}
-	if taken.ran { // the guard continues the guest then, so more reading would be in vain
+	if taken.ran { // copying is pointless once the guard has resumed the guest
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadlineCause(ctx, taken.asked.Add(taken.bound), errPauseEnded)
 		defer cancel()
@@ -235,7 +232,7 @@ func (p *Protector) takeMemory(ctx context.Context, taken *instant) (memory.Stat
 	return stats, err
 }
 
-// mirrored is nil if every mirror carries the guest's writes, and has since it was started.
+// checkMirrors returns nil if every mirror has carried all guest writes since it was started.
 func (p *Protector) mirrored(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
@@ -243,8 +240,8 @@ func (p *Protector) mirrored(ctx context.Context) error {
 	return p.config.Mirror.Check(ctx)
 }
 
-// goOn continues the guest if it ran, and tells the guard. It works although
-// ctx may have ended: a guest must not stand still because its link was lost.
+// resumeGuest resumes the guest if it was running, and notifies the guard. It ignores the
+// cancellation of ctx, because a lost link must not leave the guest paused.
 func (p *Protector) goOn(ctx context.Context, taken *instant) (ended bool, err error) {
 	if !taken.ran {
 		return false, nil
@@ -255,8 +252,8 @@ func (p *Protector) goOn(ctx context.Context, taken *instant) (ended bool, err e
 	began := time.Now()
 	err = m.Continue(told)
 	taken.going = time.Since(began)
-	// QEMU may have used up its time: it hangs while a disk's write waits for the peer.
-	// A pause that stayed open would be the last one.
+	// EndPause gets its own timeout, because Continue may have used up the first: QEMU hangs while
+	// a disk write waits for the peer. A pause left open would block all later pauses.
 	closed, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandBound)
 	defer cancel()
 	ended, endErr := m.EndPause(closed, taken.Sequence)

@@ -6,25 +6,25 @@ import (
 	"time"
 )
 
-// returnBound is how long a guest's writes may wait for QEMU to find the socket of
-// an agent that has just started: it tries after 1, 2, 4 and 8 s. An agent that was
-// away for less than the first pause must not miss it, so it waits for all of that,
-// and for what comes then: to connect, and to send the write again.
+// reconnectTimeout is how long a guest write may wait for QEMU to reconnect to an agent that has
+// just started. QEMU retries after 1, 2, 4 and 8 s. An agent that was down for less than the first
+// delay must not miss the first retry, so the timeout covers that delay plus the time to connect
+// and resend the write.
 const (
 	returnBound = firstTry + 250*time.Millisecond
 	firstTry    = time.Second
 	returnLook  = 20 * time.Millisecond
 )
 
-// KeepMirror goes on with the mirrors of an earlier process, whose dirty map was
-// loaded: nothing is made anew, and nothing went past them. An error means that
-// this cannot be said, and StartMirror is due. The replica must be outdated durably:
-// what QEMU has held back goes on at once, recorded, and waits for no link.
+// AdoptMirror continues with the mirrors of a previous agent whose dirty map has been loaded. It
+// succeeds only if no write has bypassed the mirrors; after an error the caller must call
+// StartMirror. The replica must be durably outdated, because writes that QEMU has blocked are
+// recorded and complete immediately, without waiting for a link.
 //
-// QEMU holds a write back whose mirror is away, and sends it again to whoever
-// serves the socket next. If that takes longer than it waits the job fails,
-// and stays so, which Check sees. A disk whose mirror has not connected yet is good
-// if no write of it is under way: the next one connects.
+// QEMU blocks a write while its mirror is disconnected, and resends the write to the next process
+// that serves the socket. If QEMU times out first, the job fails permanently, which Check detects.
+// A disk whose mirror has not reconnected yet is intact if it has no write in flight, because its
+// next write triggers the reconnect.
 func (p *Protector) KeepMirror(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil

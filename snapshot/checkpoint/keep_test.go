@@ -15,20 +15,20 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// muteMirror is that of a QEMU that does not answer.
+// unresponsiveMirror is the mirror of a QEMU that does not answer.
 type muteMirror struct{ goodMirror }
 
 var errMute = errors.New("no answer")
 
 func (muteMirror) Start(context.Context) error { return errMute }
 
-// keeper is one agent after the other before one QEMU.
+// testAgent is one of several successive agents of the same QEMU.
 type keeper struct {
 	*Protector
 	stop func()
 }
 
-// newKeeper starts an agent, a later one if it is to load the map.
+// newTestAgent starts an agent. If load is true, the agent loads the dirty map of its predecessor.
 func newKeeper(t *testing.T, config ProtectorConfig, file string, load bool) keeper {
 	t.Helper()
 	nothing := func(context.Context) error { return nil }
@@ -49,8 +49,8 @@ func newKeeper(t *testing.T, config ProtectorConfig, file string, load bool) kee
 	return keeper{&Protector{config: config, replicator: owner, unmirrored: make(chan error, 1)}, stop}
 }
 
-// unmirrored is a QEMU whose one disk has no mirror yet, and the file of its
-// replicator's map.
+// startUnmirroredQEMU starts a QEMU with one disk and no mirror. file is the path for the
+// replicator's dirty map.
 func unmirrored(t *testing.T) (config ProtectorConfig, monitor qmptest.QEMU, file string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -61,8 +61,8 @@ func unmirrored(t *testing.T) (config ProtectorConfig, monitor qmptest.QEMU, fil
 	return mirrored(monitor, dir, sparseDisk), monitor, filepath.Join(dir, "map")
 }
 
-// TestKeepMirror lets agents come and go: the mirrors are kept as long as every
-// write has gone through them.
+// TestAdoptMirror checks that successive agents can adopt the mirrors as long as no write has
+// bypassed them.
 func TestKeepMirror(t *testing.T) {
 	config, monitor, file := unmirrored(t)
 	m := config.Mirror
@@ -75,7 +75,7 @@ func TestKeepMirror(t *testing.T) {
 	agent.stop()
 
 	agent = newKeeper(t, config, file, true)
-	check(t, agent.KeepMirror(t.Context())) // nothing is under way
+	check(t, agent.KeepMirror(t.Context())) // no write is in flight
 	monitor.IO(t, "write -P 8 0 1M")
 	if loaded, missing := agent.replicator.Loaded(); !loaded || len(missing) != 0 {
 		t.Errorf("after a write: loaded %t, missing %v", loaded, missing)
@@ -92,7 +92,7 @@ func TestKeepMirror(t *testing.T) {
 	if waiting, err := m.Waiting(t.Context(), nil); waiting != "" || err != nil {
 		t.Errorf("with a mirror that has connected: %q %v", waiting, err)
 	}
-	agent = newKeeper(t, config, file, true) // QEMU tries again within a second
+	agent = newKeeper(t, config, file, true) // QEMU reconnects within a second
 	check(t, agent.KeepMirror(t.Context()))
 	eventually(t, "the write is through", func() bool {
 		waiting, err := m.Waiting(t.Context(), []string{"disk"})
@@ -101,7 +101,7 @@ func TestKeepMirror(t *testing.T) {
 	})
 	check(t, m.Check(t.Context()))
 
-	// A mirror that has failed stays so, whatever the guest's state does.
+	// A failed mirror stays failed across changes of the run state.
 	monitor.CutMirror(t)
 	monitor.IO(t, "write -P 3 0 1M")
 	for _, then := range []string{"cont", "stop", "cont"} {

@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// story is what one writer wrote, in its order: it waits for each write before the
-// next. Times are ticks of the write history; done 0: not acknowledged yet.
+// writerLog lists the writes of one writer in order. The writer waits for each write before it
+// starts the next. Times are ticks of the write history, and done is 0 for an unacknowledged write.
 type story []*told
 
 type told struct {
@@ -16,7 +16,7 @@ type told struct {
 	begun, done int
 }
 
-// tell notes a write of a writer that has begun.
+// logStart records that a writer has started a write.
 func (l *writeHistory) tell(writer int, w ledgerWrite) *told {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -36,9 +36,9 @@ func (l *writeHistory) told(t *told) {
 	t.done = l.tick
 }
 
-// legal says whether the images are what the guest's disks may have been at one
-// moment: of every writer all writes up to one of them, the next one in part at
-// most, and none that was begun after one was acknowledged that is missing.
+// checkCrashConsistent returns an error unless the images match the guest's disks at some point in
+// time. The images must contain a prefix of each writer's writes and at most part of the next
+// write. They must not contain a write that started after a missing write was acknowledged.
 func (l *writeHistory) legal(images []DiskImage) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -52,7 +52,7 @@ func (l *writeHistory) legal(images []DiskImage) error {
 			content[image.Name] = append(content[image.Name], binary.LittleEndian.Uint64(raw[at:]))
 		}
 	}
-	var moments [][]int // for each writer, how many of its writes may be there
+	var moments [][]int // for each writer, the prefix lengths that match the images
 	var stories []story
 	for writer, s := range l.stories {
 		may := s.moments(content)
@@ -67,13 +67,13 @@ func (l *writeHistory) legal(images []DiskImage) error {
 	return nil
 }
 
-// moments are the numbers of writes after which the disks may have been that.
+// matchingPrefixes returns the numbers of writes after which the disks could have had this content.
 func (s story) moments(content map[string][]uint64) (may []int) {
 	type place struct {
 		disk string
 		at   int
 	}
-	wrong := map[place]bool{} // where the model differs
+	wrong := map[place]bool{} // sectors in which the model differs from content
 	model := map[place]uint64{}
 	for _, w := range s {
 		for at := w.first; at < w.first+w.count; at++ {
@@ -108,7 +108,8 @@ func (s story) moments(content map[string][]uint64) (may []int) {
 	}
 }
 
-// together says whether one of the moments of each can have been the same.
+// canCoincide reports whether one prefix per writer can be chosen so that all prefixes describe the
+// same point in time.
 func together(stories []story, moments [][]int, chosen []int) bool {
 	n := len(chosen)
 	if n == len(stories) {

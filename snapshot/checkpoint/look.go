@@ -12,25 +12,25 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// Seen is a guest as its replica had it at the last checkpoint, for somebody who keeps it while
-// newer ones come. Close follows.
+// ReplicaView is a read-only view of a replica at one committed checkpoint. It lets a snapshot be
+// stored while newer checkpoints arrive. The caller must call Close.
 type Seen struct {
 	replica.Seen
-	Disks []*undo.View // in the order of ReplicaConfig
+	Disks []*undo.View // in the order of ReplicaConfig.Disks
 
 	of *Replica
 	id string
 }
 
-// Looking says what is wanted of a checkpoint.
+// ViewOptions selects what OpenView provides.
 type Looking struct {
-	ID     string               // names it, for Kept
-	Memory bool                 // with it
-	Usable func(id string) bool // see replica.Replica.Look
+	ID     string               // name of the snapshot, which MarkStored records
+	Memory bool                 // include guest memory
+	Usable func(id string) bool // see replica.Replica.OpenView
 }
 
-// Look gives the guest as it was at the last checkpoint; see replica.Replica.Look. It lasts until the
-// guest is taken over.
+// OpenView returns a view of the guest at the last committed checkpoint; see
+// replica.Replica.OpenView. The view stays valid until the replica is promoted.
 func (r *Replica) Look(ctx context.Context, l Looking) (seen Seen, err error) {
 	seen.of, seen.id = r, l.ID
 	disks := func(sequence uint64) error {
@@ -54,7 +54,8 @@ func (r *Replica) Look(ctx context.Context, l Looking) (seen Seen, err error) {
 	return seen, nil
 }
 
-// Earlier returns the snapshots since which the changed blocks may be known, the best first.
+// BaseCandidates returns the snapshots for which the blocks changed since may be known, best
+// candidate first.
 func (s *Seen) Earlier() (names []string) {
 	if last, known := s.Last(); known {
 		names = append(names, last)
@@ -65,7 +66,8 @@ func (s *Seen) Earlier() (names []string) {
 	return names
 }
 
-// Last is the name of what was kept last, if it is known what was written to all disks since.
+// LastStored returns the name of the most recently stored snapshot, provided that the writes since
+// that snapshot are known for all disks.
 func (s *Seen) Last() (name string, known bool) {
 	for _, disk := range s.of.disks {
 		last := disk.LastKept()
@@ -77,14 +79,16 @@ func (s *Seen) Last() (name string, known bool) {
 	return name, name != ""
 }
 
-// Changed is where a disk may differ from one that was kept by this name; false: it is not known.
+// Changed returns the ranges in which a disk may differ from the named snapshot, and reports
+// whether those ranges are known.
 func (s *Seen) Changed(disk int, name string) ([]undo.Span, bool) {
 	image, book := s.of.config.Disks[disk], s.of.config.Ledger
 	spans, known := s.of.disks[image.Name].Changed(name)
 	if known || book == nil {
 		return spans, known
 	}
-	// The ledger compares the snapshot with the image as it is now, and the view is older.
+	// The ledger compares the snapshot with the current image, but the view is older. Add the
+	// ranges written since the view was opened.
 	changed, known := book.Changed(name, image.Name)
 	later, alsoKnown := s.of.disks[image.Name].SinceView(s.id)
 	for _, span := range later {
@@ -96,7 +100,8 @@ func (s *Seen) Changed(disk int, name string) ([]undo.Span, bool) {
 	return spans, known && alsoKnown
 }
 
-// Kept says that somebody has kept it: the next one to look hears what has changed since.
+// MarkStored records that the view has been stored as a snapshot, so that the next view can report
+// what has changed since.
 func (s *Seen) Kept(ctx context.Context) error {
 	err := s.track()
 	for _, disk := range s.of.disks {
@@ -108,7 +113,7 @@ func (s *Seen) Kept(ctx context.Context) error {
 	return errors.Join(err, s.of.replica.Kept(ctx, s.id))
 }
 
-// track has the ledger record the changed blocks since the view, across restarts.
+// track makes the ledger record the blocks changed since the view, across restarts.
 func (s *Seen) track() error {
 	book := s.of.config.Ledger
 	if book == nil {
@@ -129,7 +134,7 @@ func (s *Seen) track() error {
 	return book.Keep(s.id, earlier)
 }
 
-// Close lets go of what was seen.
+// Close releases the view's disks and memory.
 func (s *Seen) Close() (err error) {
 	for _, view := range s.Disks {
 		err = errors.Join(err, view.Close())

@@ -31,17 +31,16 @@ var (
 	momentSeed = flag.Uint64("moments.seed", 0, "replay: the seed of one moment; 0: all that follow from VMCTL_TEST_SEED")
 )
 
-// TestPowerCutAtAnyMoment cuts the power of the owner, the peer or both at random
-// moments of a guest that writes through its mirror while checkpoints are taken,
-// links are cut, and agents and peers die and come back. Whatever the moment:
-//
-//   - restart: a replica that counts and may be booted has every acknowledged
-//     write;
-//   - resume: what can be resumed is a whole checkpoint, memory and disks of the
-//     same instant, and a replica that counts has the newest acknowledged one;
-//   - a peer without power never offers what it may have lost;
-//   - disks said to be whole, or set back to what they were before a resync, are
-//     what the guest's were at one moment.
+// TestPowerCutAtAnyMoment cuts the power of the owner, the peer or both at random times. Meanwhile
+// the guest writes through its mirror, checkpoints are taken, links break, and agents and peers
+// crash and restart. The following must always hold:
+//   - With protection "restart", an in-sync replica that may be booted has every acknowledged
+//     write.
+//   - With protection "resume", a resumable checkpoint has memory and disks from the same pause,
+//     and an in-sync replica has the newest acknowledged checkpoint.
+//   - A peer that lost power never offers data that it may have lost.
+//   - Disks that are reported consistent, or restored to their state before a resync, match the
+//     guest's disks at some point in time.
 func TestPowerCutAtAnyMoment(t *testing.T) {
 	if *momentSeed != 0 {
 		t.Log(newMoment(t, *momentSeed).live())
@@ -49,7 +48,7 @@ func TestPowerCutAtAnyMoment(t *testing.T) {
 	}
 	count := uint64(*moments)
 	if underRace {
-		count = min(count, 40) // make sim-long cuts at all of them
+		count = min(count, 40) // "make sim-long" runs the full count
 	}
 	first := seedtest.Seed() * 1000
 	t.Logf("seeds from %d; one alone: -moments.seed=N", first)
@@ -77,28 +76,28 @@ func TestPowerCutAtAnyMoment(t *testing.T) {
 	}
 }
 
-// moment is one pair of nodes with one guest, up to a power cut.
+// powerCutRun simulates two nodes and one guest up to a power cut.
 type moment struct {
 	t      testing.TB
 	seed   uint64
 	random *rand.Rand
 	dir    string
 	resume bool
-	rate   int64 // of a resync; 0: as fast as it goes
+	rate   int64 // resync rate limit; 0 for no limit
 	guest  *synthetic
 
-	mu      sync.Mutex // the peer comes and goes
+	mu      sync.Mutex // guards the peer, which crashes and restarts
 	peer    *Replica
 	disk    *durabletest.Platter
 	root    string
 	ram     string
 	boots   int
-	joined  int // the boot in which an owner has joined the replica
+	joined  int // the peer's boot in which an owner last connected
 	streams []Stream
 
 	counting sync.Mutex
 	counts   bool
-	short    atomic.Bool // the peer has no memory for what it has
+	short    atomic.Bool // the peer is low on memory
 
 	protector *Protector
 	end       context.CancelFunc
@@ -118,7 +117,7 @@ func (m *moment) failf(format string, args ...any) {
 	m.t.Errorf("seed %d: %s", m.seed, fmt.Sprintf(format, args...))
 }
 
-// live lives up to the cut and says what it was.
+// run runs the simulation up to the power cut and returns a description of the cut.
 func (m *moment) live() string {
 	m.wake()
 	m.start(false)
@@ -128,11 +127,11 @@ func (m *moment) live() string {
 		m.disturb()
 	}
 	switch m.random.IntN(4) {
-	case 0: // in a resync
+	case 0: // cut during a resync
 		m.awaitSync()
 		m.disturb()
 		m.sleep(100)
-	case 1: // right when the peer has run out of memory
+	case 1: // cut just as the peer runs out of memory
 		m.awaitSync()
 		m.short.Store(true)
 		m.sleep(16)
@@ -148,7 +147,7 @@ func (m *moment) sleep(most int) {
 	time.Sleep(time.Duration(m.random.IntN(most*1000)) * time.Microsecond)
 }
 
-// awaitSync waits until the replica counts, for a while.
+// awaitSync waits a limited time for the replica to be in sync.
 func (m *moment) awaitSync() {
 	for range 400 {
 		m.counting.Lock()
@@ -161,7 +160,7 @@ func (m *moment) awaitSync() {
 	}
 }
 
-// start is a new agent at the owner.
+// start starts a new agent on the owner.
 func (m *moment) start(outdated bool) {
 	config := ProtectorConfig{
 		UUID: "g", Epoch: tellerEpoch, Counter: filepath.Join(m.dir, "counter"), PID: os.Getpid(), Machine: m.guest,
@@ -181,7 +180,7 @@ func (m *moment) start(outdated bool) {
 	m.end, m.over = end, make(chan struct{})
 	go func() {
 		defer close(m.over)
-		for ctx.Err() == nil { // as the agent does
+		for ctx.Err() == nil { // reconnect as the real agent does
 			_ = m.protector.Protect(ctx, m.dial((*Replica).ServeDisks), m.dial((*Replica).ServeCheckpoints), func() time.Duration { return 8 * time.Millisecond })
 			_ = m.degrade(ctx)
 			select {
@@ -192,7 +191,7 @@ func (m *moment) start(outdated bool) {
 	}()
 }
 
-// stop is the end of the owner's agent.
+// stop stops the owner's agent.
 func (m *moment) stop() {
 	m.end()
 	<-m.over
@@ -200,7 +199,7 @@ func (m *moment) stop() {
 }
 
 func (m *moment) degrade(context.Context) error {
-	time.Sleep(time.Duration(momentsRandom.IntN(4000)) * time.Microsecond) // the witness is asked
+	time.Sleep(time.Duration(momentsRandom.IntN(4000)) * time.Microsecond) // simulates the round trip to the witness
 	return m.count(false)
 }
 func (m *moment) synced(context.Context) error { return m.count(true) }
@@ -230,7 +229,7 @@ func (m *moment) dial(serve func(*Replica, context.Context, Stream) error) Dial 
 	}
 }
 
-// wake opens the peer's replica.
+// startPeer opens the peer's replica.
 func (m *moment) wake() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -251,7 +250,7 @@ func (m *moment) wake() {
 	}
 }
 
-// room is what the peer's memory has room for: often too little for two images.
+// spareMemory returns the peer's spare memory, which is often too little for two images.
 func (m *moment) room() int64 {
 	if m.short.Load() {
 		return -1
@@ -259,7 +258,7 @@ func (m *moment) room() int64 {
 	return []int64{tellerRAM / 2, 2 * tellerRAM}[momentsRandom.IntN(2)]
 }
 
-// die ends the peer's process, or its power, wherever it is.
+// crashPeer kills the peer's process immediately or, if power is true, cuts its power.
 func (m *moment) die(power bool) {
 	m.disk.Cut()
 	m.mu.Lock()
@@ -277,7 +276,7 @@ func (m *moment) die(power bool) {
 	}
 }
 
-// disturb does something from which the pair recovers.
+// disturb injects a fault from which the nodes recover.
 func (m *moment) disturb() {
 	switch m.random.IntN(6) {
 	case 4, 5:
@@ -301,17 +300,17 @@ func (m *moment) disturb() {
 		m.wake()
 	default:
 		m.stop()
-		_ = m.degrade(context.Background()) // an adopting agent outdates the replica first
+		_ = m.degrade(context.Background()) // an adopting agent first marks the replica outdated
 		m.start(true)
 	}
 }
 
-// cutPower is the cut that this is about. What was acknowledged, and whether the
-// replica counts, is looked at before it; what is written meanwhile is newer.
+// cutPower performs the final power cut. It reads the acknowledged writes and the sync state before
+// the cut, so concurrent writes can only be newer.
 func (m *moment) cutPower() string {
 	const ownerCut, peerKilled, bothCut = "owner's power cut", "peer killed, then owner's power cut", "both without power"
 	what := []string{ownerCut, peerKilled, bothCut}[m.random.IntN(3)]
-	if what != ownerCut { // and a moment later the owner
+	if what != ownerCut { // the owner fails a moment later
 		m.die(what == bothCut)
 		m.sleep(3)
 	}
@@ -320,7 +319,7 @@ func (m *moment) cutPower() string {
 	sequence, disks := m.protector.Last().Sequence, m.protector.Disks()
 	m.counting.Unlock()
 	m.guest.kill()
-	m.mu.Lock() // before the peer is back: the agent may still find it
+	m.mu.Lock() // read before the peer restarts, because the agent may still connect to it
 	rebooted := m.joined != m.boots
 	m.mu.Unlock()
 	if what != ownerCut {
@@ -339,7 +338,7 @@ func (m *moment) cutPower() string {
 	return fmt.Sprintf("%s, the replica does not count (disks %s, outdated %v)", what, disks.Phase, disks.Outdated)
 }
 
-// judge takes the guest over.
+// checkFailover promotes the replica and checks the result.
 func (m *moment) judge(what string, counts, rebooted bool, sequence uint64, acked map[string][]int) {
 	if m.peer == nil {
 		return
@@ -385,7 +384,7 @@ func (m *moment) judge(what string, counts, rebooted bool, sequence uint64, acke
 	}
 }
 
-// setBack looks at disks that were said to be whole, or to hold what was.
+// checkConsistent checks disks that were reported consistent, or that preserved a consistent state.
 func (m *moment) setBack(content mirror.Content) error {
 	if content.Held {
 		heldMoments.Add(1)
@@ -396,10 +395,10 @@ func (m *moment) setBack(content mirror.Content) error {
 	return m.guest.writeHistory.legal(m.peer.config.Disks)
 }
 
-// heldMoments counts those in which something older was held.
+// preservedRuns counts the runs in which the replica had preserved its state from before a resync.
 var heldMoments atomic.Int64
 
-// whole looks at a checkpoint that was taken over.
+// checkCheckpoint checks the checkpoint that a promotion returned.
 func (m *moment) whole(what string, from replica.Checkpoint, counts bool, sequence uint64) {
 	if counts && from.Sequence < sequence {
 		m.failf("%s: checkpoint %d, %d was acknowledged", what, from.Sequence, sequence)
@@ -419,7 +418,7 @@ func (m *moment) whole(what string, from replica.Checkpoint, counts bool, sequen
 	}
 }
 
-// acknowledged is the newest acknowledged version of every sector now.
+// acknowledged returns the index of the newest acknowledged version of every sector.
 func (l *writeHistory) acknowledged() map[string][]int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -430,7 +429,7 @@ func (l *writeHistory) acknowledged() map[string][]int {
 	return acked
 }
 
-// ackedBy: what had been acknowledged then, or anything newer.
+// ackedBy allows the content that was acknowledged in acked, or any later write.
 func ackedBy(acked map[string][]int) rule {
 	return func(l *writeHistory, disk string, at int) []uint64 {
 		return l.disks[disk].versions[at][acked[disk][at]:]

@@ -7,21 +7,21 @@ import (
 	"vmctl/snapshot/replica"
 )
 
-// Pace is how a guest is copied that is about to be moved.
+// MigrationPace controls the checkpoints of a guest during a live migration.
 type Pace struct {
-	// Interval is the time from one checkpoint to the next, where protection has a longer
-	// one: the less a guest has changed since the last, the shorter it stands still.
+	// Interval is the time between checkpoints, if it is shorter than the normal interval. The less
+	// memory the guest has dirtied since the last checkpoint, the shorter the downtime.
 	Interval time.Duration
-	// Slowdown is the part of its time, below 1, that the guest stands still, so that it
-	// changes less memory.
+	// Slowdown is the fraction of time, below 1, that the guest is paused so that it dirties less
+	// memory.
 	Slowdown float64
-	// MaxSlowdown bounds that, and the throttling of a pre-copy that outgrows the buffer.
+	// MaxSlowdown limits Slowdown, and also the throttling of a pre-copy that outgrows the buffer.
 	MaxSlowdown float64
-	Rate        int64 // bytes a second that may be sent while the guest runs; 0: no bound
+	Rate        int64 // bytes per second that may be sent while the guest runs; 0 for no limit
 }
 
-// longestHold bounds how long a guest stands still at once to be slowed: well below
-// what ends a connection, and what the guard allows.
+// maxSlowdownPause limits a single pause that slows the guest down. It is well below both network
+// timeouts and the guard's limit.
 const longestHold = 250 * time.Millisecond
 
 func (p *Protector) pace() Pace {
@@ -31,8 +31,8 @@ func (p *Protector) pace() Pace {
 	return p.config.Pace()
 }
 
-// hold lengthens a pause for as long as the guest is to be slowed. That takes nothing of
-// the processors: the other guests' checkpoints do not wait for it.
+// extendPause prolongs a pause by as much as MigrationPace.Slowdown requires. Waiting uses no CPU,
+// so extendPause first lets other guests take their checkpoints.
 func (p *Protector) hold(ctx context.Context, taken *instant) {
 	part := p.pace().Slowdown
 	if !taken.ran || part <= 0 || p.work.runs.IsZero() {
@@ -55,7 +55,7 @@ func (p *Protector) hold(ctx context.Context, taken *instant) {
 	taken.held = rest
 }
 
-// report keeps what the newest committed checkpoint was and cost.
+// publishReport stores the report of the newest committed checkpoint and wakes watchers.
 func (p *Protector) report(r Report) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -66,7 +66,7 @@ func (p *Protector) report(r Report) {
 	}
 }
 
-// Progress is how far the checkpoint under way is.
+// Progress returns the progress of the checkpoint that is being sent.
 func (p *Protector) Progress() replica.Progress {
 	if p.sender == nil {
 		return replica.Progress{}

@@ -12,41 +12,45 @@ import (
 	"vmctl/snapshot/replica"
 )
 
-// Pre-copy reads the dirty pages of the running guest, so that the pause has few left. They wait in
-// a bounded buffer, which goes to the peer as a draft whenever it is full.
+// Pre-copy reads the dirty pages of the running guest so that few remain for the pause. The pages
+// collect in a bounded buffer, which is flushed to the peer whenever it fills up.
 
 var (
-	// errTooBusy says that pre-copy does not converge, so that no pause could be short.
+	// errTooBusy means that pre-copy does not converge, so a short pause is impossible.
 	errTooBusy = errors.New("the guest dirties its memory faster than the link carries it")
-	// errOverflow says that a pause was abandoned.
+	// errOverflow means that a pause was abandoned because its dirty pages did not fit in the
+	// buffer.
 	errOverflow = errors.New("the guest had more dirty pages in the pause than the buffer holds")
-	// errNoRoom ends the link to a peer that takes no drafts. Checkpoints are tried again.
+	// errNoMemory closes the link to an older peer that does not accept pre-copy data. Checkpoints
+	// are retried later.
 	errNoRoom = errors.New("too little memory for checkpoints")
 )
 
 const (
-	// fewPages is what a pause reads in about half a millisecond.
+	// convergedPages is the number of pages that a pause copies in about half a millisecond.
 	fewPages = 512
-	// streamBatch is sent at a time if there is more to send than the buffer holds.
+	// streamBatch is the number of bytes sent at a time when the dirty pages exceed the buffer.
 	streamBatch = 4 << 20
-	// throttleStep and mostThrottle are parts of the guest's time.
+	// throttleStep and defaultMaxThrottle are fractions of the guest's time.
 	throttleStep = 0.25
 	mostThrottle = 0.5
-	// unknownPages stands for an estimate that does not exist yet.
+	// unknownPages is the dirty-page estimate before the first measurement.
 	unknownPages = math.MaxUint64
 )
 
-// bufferSize is what the buffer of a guest with so much RAM may always take.
+// bufferSize returns the buffer size that is always allowed for a guest with the given RAM size.
 func bufferSize(ram int64) int64 { return min(max(ram/50, 32<<20), 256<<20) }
 
-// burstSize is what it may take for one checkpoint of a busy guest, if the host can spare that.
+// burstSize returns the buffer size allowed for one checkpoint of a busy guest, if the host can
+// spare the memory.
 func burstSize(ram int64) int64 { return max(ram/8, 64<<20) }
 
-// Overhead is the memory that the owner needs for the checkpoints of a guest with so much RAM:
-// the buffer, and 0.2 % each for hashes, for their garbage, and for QEMU's page tables.
+// Overhead returns the memory that the owner needs to checkpoint a guest with the given RAM size:
+// the buffer, plus 0.2 % of RAM each for page hashes, the garbage they create, and QEMU's page
+// tables.
 func Overhead(ram int64) int64 { return min(bufferSize(ram), ram) + 3*ram/512 }
 
-// step is what follows a pass of pre-copy.
+// precopyStep is the action that follows a pre-copy pass.
 type step int
 
 const (
@@ -55,7 +59,7 @@ const (
 	giveUp
 )
 
-// allowance is how large the buffer may grow, if the host can spare the memory.
+// bufferLevel selects how large the buffer may grow, if the host can spare the memory.
 type allowance int
 
 const (
@@ -64,26 +68,28 @@ const (
 	whole                  // all dirty pages
 )
 
-// convergence decides how pre-copy proceeds. While passes shrink there is another. When the link is
-// the bottleneck the buffer grows, then the guest is throttled, then the buffer takes all dirty pages,
-// and if the host lacks the memory for that, the attempt is given up.
+// convergence decides how pre-copy proceeds. Passes continue while they shrink. If the link is the
+// bottleneck, convergence escalates: it enlarges the buffer, then throttles the guest, then lets
+// the buffer take all dirty pages. If the host lacks the memory for that, the attempt is abandoned.
 type convergence struct {
 	buffer   allowance
-	throttle float64 // the part of its time that the guest is stopped
-	most     float64 // bounds throttle
+	throttle float64 // fraction of time that the guest is paused
+	most     float64 // upper limit of throttle
 
-	best    uint64 // fewest pages left so far; 0: there was no pass
+	best    uint64 // fewest dirty pages seen so far; 0 before the first pass
 	stalls  int
 	stalled time.Duration
 }
 
-// Passes that wait for the link and do not shrink lead to the next step after so many, or so long.
+// Pre-copy escalates after maxStalls passes, or maxStallTime, of waiting for the link without
+// shrinking.
 const (
 	mostStalls  = 3
 	mostStalled = 2 * time.Second
 )
 
-// next takes in how many pages are left, and how long the last pass took if it has waited for the link.
+// next returns the next step. remaining is the number of dirty pages. sending is the duration of
+// the last pass if that pass waited for the link, and 0 otherwise.
 func (c *convergence) next(left uint64, sending time.Duration) step {
 	switch {
 	case left <= fewPages:
@@ -91,7 +97,7 @@ func (c *convergence) next(left uint64, sending time.Duration) step {
 	case c.best == 0 || left < c.best-c.best/4:
 		c.best, c.stalls, c.stalled = left, 0, 0
 		return copyAgain
-	case sending == 0: // the guest rewrites what the buffer holds, and the pause copies that as fast as a pass
+	case sending == 0: // the guest rewrites buffered pages, which the pause copies as fast as a pass
 		return pauseNow
 	case c.buffer == usual:
 		c.buffer = burst
@@ -112,21 +118,22 @@ func (c *convergence) next(left uint64, sending time.Duration) step {
 	return copyAgain
 }
 
-// precopied is what the last pre-copy and pause were like. The checkpoints' goroutine owns it.
+// precopyHistory summarizes the previous pre-copy and pause. The checkpoint loop owns it.
 type precopied struct {
 	buffer  allowance
-	quiet   bool   // the last round read few pages
-	changed uint64 // pages that it found changed; the estimate for a guest without a tracker
+	quiet   bool   // the previous round read few pages
+	changed uint64 // changed pages in that round; the estimate for a guest without a tracker
 }
 
-// rates are bytes a second during a pass that has waited for the link.
+// rates holds the dirty rate and the link rate, in bytes per second, of a pass that waited for the
+// link.
 type rates struct{ dirty, link float64 }
 
 func (r rates) String() string {
 	return fmt.Sprintf("it dirties %.0f MB/s and the link carries %.0f MB/s", r.dirty/1e6, r.link/1e6)
 }
 
-// bufferLimit is how large the buffer may become now.
+// bufferLimit returns the current maximum size of the buffer.
 func (p *Protector) bufferLimit(allowed allowance) int64 {
 	ram := p.config.RAMSize
 	least, most := bufferSize(ram), burstSize(ram)
@@ -135,7 +142,7 @@ func (p *Protector) bufferLimit(allowed allowance) int64 {
 		most = 2 * ram
 	case allowed == usual:
 		return least
-	case allowed == whole, p.pace().Interval > 0: // a live migration decides by itself how to converge
+	case allowed == whole, p.pace().Interval > 0: // a live migration controls convergence itself
 		most = 2 * ram
 	}
 	if p.config.Room != nil {
@@ -144,7 +151,8 @@ func (p *Protector) bufferLimit(allowed allowance) int64 {
 	return max(least, most)
 }
 
-// left refreshes the dirty pages and says how many there are, or probably are.
+// remainingPages refreshes the dirty pages and returns their number. For a guest without a tracker
+// it returns the estimate changed.
 func (p *Protector) left(changed uint64) uint64 {
 	if pending := p.copy.Refresh(); p.copy.Tracked() {
 		return pending
@@ -152,7 +160,7 @@ func (p *Protector) left(changed uint64) uint64 {
 	return changed
 }
 
-// precopy ends when a pause would be short, or as short as it gets.
+// precopy copies dirty pages until a pause would be short, or cannot be made shorter.
 func (p *Protector) precopy(ctx context.Context, taken *instant) error {
 	if p.skipsPrecopy() {
 		return nil
@@ -193,8 +201,8 @@ func (p *Protector) precopy(ctx context.Context, taken *instant) error {
 	}
 }
 
-// skipsPrecopy says that output waits for a quiet guest: its dirty pages are then collected after
-// the checkpoint, when nobody waits.
+// skipsPrecopy reports whether pre-copy is skipped because output is buffered and the guest is
+// nearly idle. The dirty pages are then collected after the checkpoint, when no output is waiting.
 func (p *Protector) skipsPrecopy() bool {
 	return p.precopied.quiet && p.budget().Latency > 0 && p.copy.Pending() <= 2*fewPages
 }
@@ -209,8 +217,8 @@ func (p *Protector) mostThrottle() float64 {
 	return mostThrottle
 }
 
-// pass reads all pending pages with one thread, so that the guest keeps its processors. A quarter
-// of the buffer is left for the pause.
+// pass reads all pending pages. It uses one thread so as not to take CPUs from the guest, and
+// leaves a quarter of the buffer free for the pause.
 func (p *Protector) pass(ctx context.Context, allowed allowance, outdated bool) (sum memory.Stats, flushed bool, err error) {
 	for {
 		if err := p.sender.Reserve(ctx, outdated); err != nil {
@@ -226,7 +234,7 @@ func (p *Protector) pass(ctx context.Context, allowed allowance, outdated bool) 
 		}
 		if !p.sender.CanFlush() {
 			if p.copy.Buffer().Used() < p.bufferLimit(allowed)/4*3 {
-				continue // the draft has reached what a peer of 74ae0454 takes
+				continue // pre-copy has reached the limit that a peer on release 74ae0454 accepts
 			}
 			if p.sender.PreferFull() {
 				continue
@@ -240,8 +248,8 @@ func (p *Protector) pass(ctx context.Context, allowed allowance, outdated bool) 
 	}
 }
 
-// precopyLast shortens the downtime of a live migration: while passes shrink, their pages are sent
-// before the guest stops.
+// precopyForSwitchover shortens the downtime of a live migration. As long as the passes shrink, it
+// sends their pages before the guest is paused.
 func (p *Protector) precopyLast(ctx context.Context) error {
 	p.writeBehind(ctx)
 	before, changed := uint64(p.Last().Memory/memory.PageSize), p.precopied.changed
@@ -262,14 +270,13 @@ func (p *Protector) precopyLast(ctx context.Context) error {
 	return nil
 }
 
-// copyStopped reads the dirty pages of the stopped guest on all processors, as far as the buffer
-// holds them.
+// copyPaused reads as many dirty pages of the paused guest as fit in the buffer, using all CPUs.
 func (p *Protector) copyStopped(ctx context.Context, allowed allowance) (memory.Stats, error) {
 	p.copy.RefreshStopped()
 	return p.copy.Fill(ctx, p.bufferLimit(max(allowed, burst)), runtime.NumCPU())
 }
 
-// sendRest sends the pages of a stopped guest that the buffer could not hold.
+// sendOverflow sends the pages of a paused guest that did not fit in the buffer.
 func (p *Protector) sendRest(ctx context.Context, out replica.Outgoing) error {
 	for p.copy.Pending() > 0 {
 		if !p.sender.CanFlush() {
@@ -285,13 +292,14 @@ func (p *Protector) sendRest(ctx context.Context, out replica.Outgoing) error {
 	return nil
 }
 
-// copied takes in a pause that has copied all dirty pages.
+// updatePrecopyHistory records a pause that copied all dirty pages.
 func (p *Protector) copied(taken *instant) {
 	p.precopied = precopied{
 		quiet:   taken.precopy.Read+taken.memory.Read <= 2*fewPages,
 		changed: max(taken.precopy.Pages, taken.memory.Pages),
 	}
-	// The next round starts with what this one has needed, so a throttle that did not help is not tried again.
+	// The next round starts at the buffer level that this round needed, so throttling that did not
+	// help is not tried again.
 	switch used := p.copy.Buffer().Used(); {
 	case taken.buffer == whole && used > burstSize(p.config.RAMSize)/4*3:
 		p.precopied.buffer = whole
@@ -300,14 +308,14 @@ func (p *Protector) copied(taken *instant) {
 	}
 }
 
-// throttle slows a running guest by stopping it at short intervals.
+// throttle slows a running guest down by pausing it at short intervals.
 type throttle struct {
 	part   float64
 	cancel context.CancelFunc
 	done   chan struct{}
 }
 
-// throttleRun is how long a throttled guest runs between two stops.
+// throttleRunTime is how long a throttled guest runs between two pauses.
 const throttleRun = 100 * time.Millisecond
 
 func (t *throttle) set(ctx context.Context, p *Protector, part float64) {
@@ -323,7 +331,7 @@ func (t *throttle) set(ctx context.Context, p *Protector, part float64) {
 	go func() {
 		defer close(done)
 		for sleep(ctx, running) {
-			// A command that is cancelled half-way would leave the run state in doubt.
+			// Cancelling a command midway would leave the run state unknown.
 			commands, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandBound)
 			began := time.Now()
 			err := p.withoutWrites(commands, func(context.Context) error { sleep(ctx, stopped-time.Since(began)); return nil })
@@ -343,7 +351,7 @@ func (t *throttle) stop() {
 	}
 }
 
-// sleep says whether ctx has lasted.
+// sleep waits for d and reports whether it did so before ctx ended.
 func sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -14,8 +14,9 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// converge plays pre-copy for a guest that dirties ratio times what the link carries, within a hot set.
-// A pass over the link takes pass, and the host can spare so many pages.
+// converge simulates pre-copy for a guest that dirties memory at ratio times the link rate, within
+// a hot set of hot pages. A pass over the link takes the duration pass, and the host can spare
+// spare pages.
 func converge(ratio float64, hot, spare uint64, pass time.Duration) (end step, c convergence, passes int) {
 	c.most = mostThrottle
 	holds := map[allowance]uint64{usual: 10_000, burst: 100_000, whole: max(100_000, spare)}
@@ -23,7 +24,7 @@ func converge(ratio float64, hot, spare uint64, pass time.Duration) (end step, c
 		if end = c.next(left, sending); end != copyAgain {
 			break
 		}
-		speed := 30.0 // memory against the link
+		speed := 30.0 // speed of a memory copy relative to the link
 		if sending = 0; left > holds[c.buffer] {
 			speed, sending = 1, pass
 		}
@@ -41,7 +42,7 @@ func TestConvergence(t *testing.T) {
 		end        step
 		buffer     allowance
 		throttle   float64
-		passes     int // at most
+		passes     int // maximum
 	}{
 		"quiet":                         {0.01, 100, 0, quick, pauseNow, usual, 0, 0},
 		"slower than the link":          {0.5, 1_000_000, 0, quick, pauseNow, usual, 0, 10},
@@ -89,7 +90,7 @@ func TestStrainNamesItsCause(t *testing.T) {
 	}
 }
 
-// attached is a guest whose protector has a stream.
+// newAttachedGuest returns a guest and a Protector that is attached to a replica.
 func attached(t *testing.T, size int) (*fakeGuest, *Protector) {
 	g := newFakeGuest(t, size, nil)
 	p, dial := g.protect(t, nil)
@@ -106,7 +107,8 @@ func (g *fakeGuest) dirtyAll() {
 	}
 }
 
-// More dirty pages than the buffer holds stream through it, and the pause copies none of them.
+// TestBufferStaysBounded checks that dirty pages in excess of the buffer are streamed through it,
+// and that none are copied during the pause.
 func TestBufferStaysBounded(t *testing.T) {
 	const size = 48 << 20
 	g, p := attached(t, size)
@@ -126,7 +128,8 @@ func TestBufferStaysBounded(t *testing.T) {
 	}
 }
 
-// A pause that finds more than the buffer holds is abandoned, except for a live migration.
+// TestPauseOverflows checks that a pause with more dirty pages than the buffer holds is abandoned,
+// except in a live migration.
 func TestPauseOverflows(t *testing.T) {
 	g, p := attached(t, 40<<20)
 	p.config.Room = func() int64 { return 0 }
@@ -145,7 +148,8 @@ func TestPauseOverflows(t *testing.T) {
 	g.isReplicated(t)
 }
 
-// A pause that the guard has ended protects nothing, so it loses nothing.
+// TestExpiredPauseLosesNoPages checks that pages dirtied before an expired pause are sent with the
+// next checkpoint.
 func TestEndedPauseLosesNothing(t *testing.T) {
 	g, p := attached(t, 4<<20)
 	g.checkpoint(t, p)
@@ -172,7 +176,7 @@ func TestThrottleLeavesTheGuestRunning(t *testing.T) {
 	}
 }
 
-// protecting runs a link until the test ends, and returns after its first checkpoint.
+// startProtecting runs Protect until the test ends, and returns after the first checkpoint.
 func protecting(t *testing.T, p *Protector, dial Dial) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var link sync.WaitGroup
@@ -186,7 +190,8 @@ func protecting(t *testing.T, p *Protector, dial Dial) {
 	<-first
 }
 
-// A write that the tracker cannot see stands for one that a kernel loses.
+// TestAuditRepairsTheReplica checks that the audit finds and repairs a missed write. An untracked
+// write simulates a write that the kernel fails to report.
 func TestAuditRepairsTheReplica(t *testing.T) {
 	g := newFakeGuest(t, 4<<20, nil)
 	_, _ = rand.Read(g.ram) // never fails

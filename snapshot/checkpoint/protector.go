@@ -16,156 +16,161 @@ import (
 	"vmctl/vm"
 )
 
-// Machine is what runs the guest, as a Protector needs it.
+// Machine is the part of a running QEMU that a Protector needs.
 type Machine interface {
-	// Doing is QEMU's word for what the guest does.
+	// QueryStatus returns QEMU's run state, such as "running" or "paused".
 	Doing(ctx context.Context) (string, error)
-	// StandStill stops the guest's processors and flushes its disks; Continue lets it
-	// go on.
+	// StopCPUs pauses the guest and flushes its disks. Continue resumes the guest.
 	StandStill(ctx context.Context) error
 	Continue(ctx context.Context) error
-	// SaveDevices returns the device state of the stopped guest.
+	// SaveDevices returns the device state of the paused guest.
 	SaveDevices(ctx context.Context) ([]byte, error)
-	// BeginPause tells the guard that the guest is about to be stopped for a
-	// checkpoint, for bound at most.
+	// BeginPause notifies the guard that the guest is about to be paused for a checkpoint. The
+	// guard resumes the guest itself after timeout.
 	BeginPause(ctx context.Context, id uint64, bound time.Duration) error
-	// EndPause tells the guard that the guest runs again; ended means that the
-	// guard had continued it before.
+	// EndPause notifies the guard that the pause is over. expired reports whether the guard had
+	// already resumed the guest.
 	EndPause(ctx context.Context, id uint64) (ended bool, err error)
-	// Exclusive runs f while nobody else changes the run state.
+	// Exclusive runs f while nothing else can change the run state.
 	Exclusive(ctx context.Context, f func(context.Context) error) error
 }
 
-// Mirror is the machine's side of the disks' replication: it carries every write of
-// the guest to the replicator before the guest hears that it is done, and shows the
-// disks for the compare.
+// Mirror is QEMU's side of disk replication. It delivers every guest write to the replicator before
+// the write completes, and exports the disks for resync.
 type Mirror interface {
-	// Start makes everything anew. The replicator must listen already.
+	// Start creates the mirror jobs and exports from scratch. The replicator must already be
+	// listening.
 	Start(ctx context.Context) error
-	// Stop takes everything down: the disks are as before Start. An ErrMirror says that
-	// one has failed; then it is for Force, under which the guest must not write.
+	// Stop removes everything that Start created. It returns vm.ErrMirror if a mirror has failed.
+	// The caller must then call ForceStop, during which the guest must not write.
 	Stop(ctx context.Context) error
 	Force(ctx context.Context) error
-	// Check returns nil if every write of every disk is carried now, and was since Start.
+	// Check returns nil if every write to every disk has been mirrored since Start, and the mirrors
+	// are still active.
 	Check(ctx context.Context) error
-	// Waiting is Check, and says which of the disks that the replicator misses a
-	// connection of has a write under way; empty: none.
+	// BlockedDisk performs Check and returns one of the disconnected disks that has a write in
+	// flight, or "" if there is none.
 	Waiting(ctx context.Context, missing []string) (disk string, err error)
 }
 
-// Output is what the guest sends to the world.
+// Output buffers a guest's outgoing network traffic until the peer has the checkpoint that produced
+// it.
 type Output interface {
-	// Hold begins to hold. again: what has left until then may be missing in the last
-	// checkpoint, so the replica counts from the next one on.
+	// StartBuffering starts output buffering. needsCheckpoint reports whether output that has
+	// already left may be newer than the last checkpoint. The replica is then in sync only from the
+	// next checkpoint on.
 	Hold(ctx context.Context) (again bool, err error)
-	// Mark says that the guest stands still: what it has sent belongs to checkpoint n.
-	// held: what it sends from here on waits.
+	// Mark is called while the guest is paused, and assigns the output so far to checkpoint n. It
+	// reports whether later output is buffered.
 	Mark(n uint64) (held bool)
-	// Release says that the peer has checkpoint n.
+	// Release sends the output of checkpoint n, which the peer has committed.
 	Release(n uint64)
-	// Waits tells when something was sent that no checkpoint has yet; nil: not at present.
+	// Pending returns a channel that receives the time at which output started to wait for a
+	// checkpoint. The channel is nil while output is not buffered.
 	Waits() <-chan time.Time
 }
 
-// Disk is a disk of the guest.
+// Disk describes a guest disk.
 type Disk struct {
 	Name string
-	Size int64 // bytes, as the guest sees it
+	Size int64 // virtual size in bytes
 }
 
 // ProtectorConfig describes the guest to protect.
 type ProtectorConfig struct {
 	UUID  string
 	Epoch uint64
-	RAM   string // path of the RAM file; empty: disks only, no checkpoints
-	// Screen, if set, brings memory that QEMU keeps to itself into the RAM file,
-	// with the guest stopped. ErrNotYet: the guest cannot be taken just now.
+	RAM   string // path of the RAM file; empty for disk replication without checkpoints
+	// SyncVideoRAM, if set, copies memory that is private to QEMU into the RAM file while the guest
+	// is paused. It returns ErrNotYet if the guest cannot be captured at the moment.
 	Screen  func(ctx context.Context) error
 	RAMSize int64
-	Dirty   *memory.DirtyLog // of the RAM file; nil: every checkpoint hashes all of it
-	PID     int              // of QEMU
-	Spec    []byte           // hash of what the device state belongs to
-	Counter string           // file that numbers the checkpoints
+	Dirty   *memory.DirtyLog // tracks the RAM file; if nil, every checkpoint hashes all memory
+	PID     int              // QEMU's process ID
+	Spec    []byte           // hash of the spec that the device state belongs to
+	Counter string           // path of the sequence counter file
 	Disks   []Disk
-	// DiskFiles are the paths of the disks at present; it may be nil.
+	// DiskFiles returns the current paths of the disk images. It may be nil.
 	DiskFiles func() []string
-	Mirror    Mirror            // of these disks
-	Target    string            // unix socket on which the mirror finds the replicator
-	Export    string            // unix socket on which the mirror shows the disks
-	Map       mirror.MapOptions // where it is kept which chunks may differ
-	Activity  *ActivityConfig   // nil: everything is compared whenever the mirrors start
-	Rate      func() int64      // bytes a second that a resync may examine; nil or 0: no bound
+	Mirror    Mirror            // mirrors Disks
+	Target    string            // Unix socket on which the replicator serves the mirror
+	Export    string            // Unix socket on which QEMU exports the disks
+	Map       mirror.MapOptions // where the map of out-of-sync chunks is stored
+	Activity  *ActivityConfig   // if nil, every start of the mirrors causes a full resync
+	Rate      func() int64      // resync rate limit in bytes per second; nil or 0 for no limit
 	Machine   Machine
-	Share     *replica.Share // the way to the peer, with this node's other guests; nil: alone
+	Share     *replica.Share // shares the link with this node's other guests; may be nil
 	Turns     *Turns         // serializes the pauses of this node's guests
 
-	// Output is what the guest sends; nil: nobody wants to hold it.
+	// Output buffers the guest's network output. It is nil if output is never buffered.
 	Output Output
-	// Budget is what that may cost. When checkpoints are taken follows from it; nil: nothing
-	// is held.
+	// Budget returns the allowed cost of output buffering, which determines when checkpoints are
+	// taken. Nil means that output is not buffered.
 	Budget func() Budget
-	// Pace is how the guest is copied at present; nil: as protection does it.
+	// Pace returns the current migration settings. Nil means normal checkpointing.
 	Pace func() Pace
-	// Connections gives those of the guest that are open; nil: nobody knows them.
+	// Connections returns the guest's open network connections. It is nil if they are not tracked.
 	Connections func() []byte
-	// Lost returns the time that the guest's clock has lost in pauses; nil: it is not counted.
+	// ClockLag returns the time that the guest's clock has lost in pauses. It is nil if that time
+	// is not tracked.
 	Lost func() time.Duration
-	// Outdated says that the peer's replica is durably outdated now, or that
-	// there is none: only then may writes go without it from the start.
+	// Outdated means that the peer's replica is durably outdated or does not exist. Only then may
+	// writes complete without the replica from the start.
 	Outdated bool
-	Detached func() bool // whether it is at present; nil: it is not known
-	// Room is how many bytes of memory this host can spare; nil: it is not known.
+	Detached func() bool // reports whether the replica is outdated now; nil if unknown
+	// SpareMemory returns how many bytes of memory this host can spare. It is nil if that is
+	// unknown.
 	Room func() int64
-	// Degrade makes the peer's replica durably outdated; see replicator.Options.
+	// Degrade marks the peer's replica durably outdated; see mirror.Options.
 	Degrade func(ctx context.Context) error
-	// Synced is called when the replica is complete: with disks only, when they
-	// are in sync; else when the first checkpoint is committed.
+	// Synced is called when the replica is in sync: after the first checkpoint is committed or, for
+	// a guest without checkpoints, after the disks are resynced.
 	Synced func(ctx context.Context) error
 	Log    *slog.Logger
 
-	ackDeadline time.Duration // tests: see replicator.Options; 0: the default
-	patience    time.Duration // tests: in place of ackTimeout; 0: that
+	ackDeadline time.Duration // for tests; see mirror.Options; 0 for the default
+	patience    time.Duration // for tests; replaces ackTimeout unless 0
 }
 
-// Protector keeps one running guest's replica up to date. It lives as long as
-// QEMU, its links to the peer come and go.
+// Protector keeps the replica of one running guest up to date. It lives as long as the QEMU
+// process, across any number of links to the peer.
 type Protector struct {
 	config      ProtectorConfig
 	log         *slog.Logger
-	replicator  *mirror.Replicator // nil: no disks
-	sender      *replica.Sender    // nil: no checkpoints
-	activity    *activityLogger    // nil: no disks, or no ledger
-	quiesced    atomic.Bool        // the guest is paused for good, and all of its writes are mirrored
+	replicator  *mirror.Replicator // nil if the guest has no disks
+	sender      *replica.Sender    // nil if the guest has no checkpoints
+	activity    *activityLogger    // nil without disks or without a ledger
+	quiesced    atomic.Bool        // the guest is permanently paused and all its writes are mirrored
 	image       *memory.Image
 	copy        *memory.Copy
 	precopied   precopied
-	holdsOutput bool // on this link, by now; with checkpoints' goroutine
+	holdsOutput bool // output buffering has started on this link; owned by the checkpoint loop
 	auditor     auditor
-	work        work      // of the guest; with checkpoints' goroutine
-	waits       time.Time // since when output waits for the next checkpoint; zero: none does
-	rhythm      rhythm    // with checkpoints' goroutine
-	told        []byte    // the connections that the peer has heard of; with checkpoints' goroutine
+	work        work      // owned by the checkpoint loop
+	waits       time.Time // when output started to wait for the next checkpoint; zero if none waits
+	rhythm      rhythm    // owned by the checkpoint loop
+	told        []byte    // last sent to the peer; owned by the checkpoint loop
 	serving     sync.WaitGroup
 	stop        context.CancelFunc
-	failed      chan error // the replicator ended by itself
-	unmirrored  chan error // a mirror was found failed as the disks were complete
+	failed      chan error // receives the error if the replicator stops unexpectedly
+	unmirrored  chan error // receives a mirror failure found at the end of a resync
 	handings    chan handing
 	voidings    chan voiding
 	errands     chan errand
-	using       chan struct{} // holds a token while somebody numbers and makes a pause, or uses the copy
+	using       chan struct{} // held while numbering and making a pause, or while using copy
 	closed      chan struct{}
-	writing     atomic.Bool // a write-behind is under way
+	writing     atomic.Bool // a write-behind is in progress
 
 	mu      sync.Mutex
 	last    Report
-	news    chan struct{} // closed when there is another one; nil: nobody waits for it
+	news    chan struct{} // closed when last changes; nil if there are no watchers
 	strain  string
-	tooBusy time.Time     // when the last attempt began that pre-copy has given up
-	loop    chan struct{} // closed when no more checkpoints are taken on the present link
+	tooBusy time.Time     // start of the last attempt in which pre-copy did not converge
+	loop    chan struct{} // closed when the current link's checkpoint loop ends
 }
 
-// NewProtector opens what is needed and serves the disks' mirrors. StartMirror
-// joins QEMU to it.
+// NewProtector opens the guest's memory and starts serving the disk mirrors. Call StartMirror to
+// connect QEMU to them.
 func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
 	p := &Protector{config: config, log: config.Log.With("guest", config.UUID), failed: make(chan error, 1), unmirrored: make(chan error, 1), handings: make(chan handing), voidings: make(chan voiding), errands: make(chan errand), using: make(chan struct{}, 1), closed: make(chan struct{})}
 	defer func() {
@@ -228,7 +233,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 	return nil
 }
 
-// replicatorDisks describes the disks to the replicator.
+// replicatorDisks returns the disk descriptions for the replicator.
 func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 	var disks []mirror.Disk
 	export := c.Export
@@ -241,11 +246,11 @@ func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 	return disks
 }
 
-// ackTimeout bounds how long a checkpoint makes no progress.
+// ackTimeout is how long a checkpoint transfer may make no progress.
 const ackTimeout = 5 * time.Second
 
 // StartMirror starts new mirrors from QEMU's disks to the replicator. The next resync covers the
-// writes that went past the mirrors, also if this process dies meanwhile.
+// writes that bypassed the mirrors, even if this process dies in the meantime.
 func (p *Protector) StartMirror(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
@@ -262,9 +267,9 @@ func (p *Protector) StartMirror(ctx context.Context) error {
 	return p.remirror(ctx, false)
 }
 
-// StopMirror takes QEMU's mirrors down; the disks are then written here alone. The
-// replica must be outdated durably, and no Protect under way: writes that wait for
-// the lost link go on at once.
+// StopMirror stops QEMU's mirrors, after which writes go only to the local disks. Writes that are
+// waiting for the lost link complete immediately, so the replica must be durably outdated and
+// Protect must not be running.
 func (p *Protector) StopMirror(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
@@ -285,7 +290,7 @@ func (p *Protector) StopMirror(ctx context.Context) error {
 	return p.activity.Tracking.RemoveFilters(ctx)
 }
 
-// endMirror takes the mirrors down, whatever state they are in.
+// removeMirrors stops the mirrors, whatever state they are in.
 func (p *Protector) endMirror(ctx context.Context) error {
 	err := p.config.Mirror.Stop(ctx)
 	if !errors.Is(err, vm.ErrMirror) {
@@ -294,34 +299,36 @@ func (p *Protector) endMirror(ctx context.Context) error {
 	return p.withoutWrites(ctx, p.config.Mirror.Force)
 }
 
-// disksSynced is the replicator's word that the peer's disks are complete, which
-// they are if no write has gone past the mirrors: a failed one stays failed.
+// onDisksSynced is called by the replicator when a resync is complete. The peer's disks are in sync
+// only if no write has bypassed the mirrors. One check proves that, because a failed mirror stays
+// failed.
 func (p *Protector) disksSynced(ctx context.Context) error {
 	if err := p.config.Mirror.Check(ctx); err != nil {
 		select {
 		case p.unmirrored <- err:
-		default: // told already
+		default: // already reported
 		}
 		return err
 	}
 	if p.sender != nil {
-		return nil // the replica counts with its first checkpoint
+		return nil // the replica is in sync only after its first checkpoint
 	}
 	return p.config.Synced(ctx)
 }
 
-// Dial opens a stream of a purpose to the peer, which says what it is about.
+// Dial opens a disk or checkpoint stream to the peer, and returns the peer's description of its
+// replica.
 type Dial func(ctx context.Context) (Stream, mirror.Peer, error)
 
-// Protect runs one link to the peer until it is lost or ctx ends and says why.
-// interval gives the time from one checkpoint to the next.
+// Protect replicates the guest over one link until the link is lost or ctx ends, and returns the
+// cause. interval returns the time between checkpoints.
 func (p *Protector) Protect(ctx context.Context, disks, checkpoints Dial, interval func() time.Duration) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var parts sync.WaitGroup
 	defer parts.Wait()
 	defer cancel(nil)
 	select {
-	case <-p.unmirrored: // of an earlier link; the caller has seen to the mirrors
+	case <-p.unmirrored: // left over from an earlier link; the caller has repaired the mirrors
 	default:
 	}
 	if p.replicator != nil {
@@ -351,7 +358,7 @@ func (p *Protector) Protect(ctx context.Context, disks, checkpoints Dial, interv
 	return p.checkpoints(ctx, interval)
 }
 
-// watch looks after the mirror of a guest that has no checkpoints.
+// watchMirrors monitors the mirrors of a guest without checkpoints, until they fail or ctx ends.
 func (p *Protector) watch(ctx context.Context) error {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -374,7 +381,7 @@ func (p *Protector) watch(ctx context.Context) error {
 	}
 }
 
-// waitDisks waits until every disk is in sync.
+// waitForDiskSync waits until every disk is in sync.
 func (p *Protector) waitDisks(ctx context.Context) error {
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
@@ -392,14 +399,15 @@ func (p *Protector) waitDisks(ctx context.Context) error {
 	return nil
 }
 
-// Last is the newest committed checkpoint; the zero Report if there is none.
+// Last returns the report of the newest committed checkpoint, or the zero Report if there is none.
 func (p *Protector) Last() Report {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.last
 }
 
-// Watch is Last, and a channel that is closed when there is a newer one.
+// Watch returns the same report as Last, and a channel that is closed when a newer report is
+// available.
 func (p *Protector) Watch() (Report, <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -409,7 +417,7 @@ func (p *Protector) Watch() (Report, <-chan struct{}) {
 	return p.last, p.news
 }
 
-// Disks is where the disks' replication stands.
+// Disks returns the state of disk replication.
 func (p *Protector) Disks() mirror.State {
 	if p.replicator == nil {
 		return mirror.State{Phase: mirror.InSync}
@@ -417,11 +425,11 @@ func (p *Protector) Disks() mirror.State {
 	return p.replicator.State()
 }
 
-// Close ends everything; no Protect may be under way. QEMU must be gone, or its
-// mirrors stopped: their writes find nobody.
+// Close releases all resources. Protect must not be running. QEMU must have exited or its mirrors
+// must be stopped, because nothing serves mirrored writes afterwards.
 func (p *Protector) Close() error {
 	close(p.closed)
-	p.using <- struct{}{} // for good
+	p.using <- struct{}{} // never released
 	if p.activity != nil {
 		p.activity.halt()
 	}
@@ -433,5 +441,6 @@ func (p *Protector) Close() error {
 	return p.closeMemory()
 }
 
-// Quiesced reports whether the guest was handed over, so that killing QEMU interrupts no write.
+// Quiesced reports whether the guest has been switched over, so that killing QEMU cannot interrupt
+// a write.
 func (p *Protector) Quiesced() bool { return p.quiesced.Load() }

@@ -29,7 +29,8 @@ func (p *Protector) openMemory() (err error) {
 	return err
 }
 
-// Tracking says how the guest's dirty pages are found; it is zero for a guest without checkpoints.
+// Tracking returns how the guest's dirty pages are detected, or the zero value for a guest without
+// checkpoints.
 func (p *Protector) Tracking() memory.Tracking {
 	if p.copy == nil {
 		return memory.Tracking{}
@@ -37,7 +38,7 @@ func (p *Protector) Tracking() memory.Tracking {
 	return p.config.Dirty.Tracking()
 }
 
-// Buffered is how many bytes of this host's memory the buffer of dirty pages takes.
+// Buffered returns how many bytes of host memory the dirty-page buffer uses.
 func (p *Protector) Buffered() int64 {
 	if p.copy == nil {
 		return 0

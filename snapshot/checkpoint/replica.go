@@ -16,54 +16,55 @@ import (
 	"vmctl/snapshot/undo"
 )
 
-// Stream is a connection of one purpose (wire.Conn has it).
+// Stream is a connection that carries either disk writes or checkpoints. wire.Conn implements it.
 type Stream = replica.Stream
 
-// DiskImage is one disk of a guest as a replica on this host: always raw.
+// DiskImage describes the local replica of one guest disk. The image is always raw.
 type DiskImage struct {
 	Name string
 	Path string
 	Size int64 // bytes
-	// Was, if not 0, is the size that the image may still have: it is made larger.
+	// PreviousSize, if not 0, is a smaller size that the image may still have. OpenReplica grows
+	// such an image to Size.
 	Was int64
 }
 
-// ReplicaConfig says where a guest's replica lives.
+// ReplicaConfig describes a guest's replica and where it is stored.
 type ReplicaConfig struct {
 	UUID   string
-	Epoch  uint64 // of the owner; earlier ones are refused
-	Dir    string // durable directory of the replica's record
-	RAMDir string // tmpfs
+	Epoch  uint64 // the owner's epoch; earlier epochs are refused
+	Dir    string // persistent directory for the replica's record
+	RAMDir string // tmpfs directory for guest memory
 	Disks  []DiskImage
-	MaxRAM func() int64 // bytes, as the guest's spec has it at the time; nil: no bound
-	Room   func() int64 // bytes that may still be taken in RAMDir; nil: it is not known
-	BootID string       // of this host; empty: the kernel's
-	// HoldLimit is how many bytes it may take to keep the disks' content during a
-	// resync; 0: a quarter of theirs.
+	MaxRAM func() int64 // RAM size in the guest's current spec; nil for no limit
+	Room   func() int64 // bytes still available in RAMDir; nil if unknown
+	BootID string       // this host's boot ID; empty to read it from the kernel
+	// HoldLimit is the maximum number of bytes used to preserve the disks' consistent content
+	// during a resync. 0 means a quarter of their size.
 	HoldLimit int64
-	Ledger    *ledger.Ledger   // nil: none
-	Retention *Retention       // nil: none
-	Silent    func() time.Time // see replicator.ReceiverOptions
-	Heard     func() time.Time // the same
-	// Noted, if set, is told what people should know; kind is the word for it.
+	Ledger    *ledger.Ledger   // may be nil
+	Retention *Retention       // may be nil
+	Silent    func() time.Time // see mirror.ReceiverOptions
+	Heard     func() time.Time // see mirror.ReceiverOptions
+	// OnEvent, if set, receives the kind and text of each event that the operator should see.
 	Noted func(kind, text string)
 	Log   *slog.Logger
 
-	files durable.Files // tests: watched
+	files durable.Files // lets tests intercept file operations
 }
 
-// Replica is the peer's side of one guest: its disks with their undo logs, and
-// its replica. Safe for concurrent use.
+// Replica is the secondary side of one guest: its disks with their undo logs, and its last
+// checkpoint. It is safe for concurrent use.
 type Replica struct {
 	config   ReplicaConfig
 	disks    map[string]*undo.Disk
 	identity *mirror.Identity
-	receiver *mirror.Receiver // nil: the guest has no disks
+	receiver *mirror.Receiver // nil if the guest has no disks
 	replica  *replica.Replica
-	folded   bool // since the last commit, by whom the disks are used one at a time
+	folded   bool // markers were merged since the last commit; guarded by the commit lock
 }
 
-// OpenReplica opens a replica or makes an empty one.
+// OpenReplica opens a replica, or creates an empty replica if none exists.
 func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err error) {
 	r := &Replica{config: config, disks: map[string]*undo.Disk{}}
 	defer func() {
@@ -116,14 +117,14 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 	return r, err
 }
 
-// IsDamaged reports whether OpenReplica failed because of what the replica's files contain,
-// so that trying again cannot help.
+// IsDamaged reports whether OpenReplica failed because of the contents of the replica's files, in
+// which case retrying cannot help.
 func IsDamaged(err error) bool {
 	return errors.Is(err, undo.ErrSize) || errors.Is(err, undo.ErrDamaged) || errors.Is(err, undo.ErrMarker) || errors.Is(err, replica.ErrRecord)
 }
 
-// openDisk opens a disk, and makes it larger first if that is due. The content, and
-// what is kept of older ones, are what they were: the new part is empty in all.
+// openDisk opens a disk, growing it first if necessary. Growing preserves the current content and
+// all retained older versions; the new part reads as zeros in each of them.
 func openDisk(files durable.Files, d DiskImage) (*undo.Disk, error) {
 	if d.Was != 0 {
 		if err := undo.Grow(files, d.Path, d.Was, d.Size); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -142,16 +143,16 @@ func (r *Replica) ServeDisks(ctx context.Context, stream Stream) error {
 	return r.receiver.Serve(ctx, stream)
 }
 
-// ServeCheckpoints takes the owner's checkpoints until the stream ends.
+// ServeCheckpoints receives the owner's checkpoints until the stream ends.
 func (r *Replica) ServeCheckpoints(ctx context.Context, stream Stream) error {
 	return r.replica.Receive(ctx, stream)
 }
 
-// Expect has a file for the memory of the first checkpoint, which is about to come.
+// PrepareRAMFile creates the RAM file for the first checkpoint before that checkpoint arrives.
 func (r *Replica) Expect(ctx context.Context) error { return r.replica.Expect(ctx) }
 
-// Says is what the owner has to know before it opens a stream of disk writes. What
-// has to be durable before one of them is made so here, where no write waits.
+// Describe returns what the owner must know before it opens a disk stream. It also persists
+// whatever must be durable before the first write, so that no guest write has to wait for that.
 func (r *Replica) Says() (mirror.Peer, error) {
 	if r.receiver == nil {
 		return mirror.Peer{Holds: true}, nil
@@ -159,8 +160,8 @@ func (r *Replica) Says() (mirror.Peer, error) {
 	return r.receiver.Describe()
 }
 
-// SayWhole keeps, durably, that the disks have what the guest left in them, and when:
-// for disks that were its own before, and that no owner has written to yet.
+// MarkConsistent durably records that the disks hold the guest's consistent state as of the given
+// time. It is for disks that were the guest's primary disks and that no owner has written to since.
 func (r *Replica) SayWhole(of time.Time) error {
 	if r.receiver == nil {
 		return nil
@@ -171,7 +172,8 @@ func (r *Replica) SayWhole(of time.Time) error {
 	return r.identity.SayWhole(of)
 }
 
-// Content is what the replica's disks have; the zero Content for a guest without.
+// Content describes the contents of the replica's disks. It returns the zero value for a guest
+// without disks.
 func (r *Replica) Content() mirror.Content {
 	if r.receiver == nil {
 		return mirror.Content{}
@@ -179,11 +181,11 @@ func (r *Replica) Content() mirror.Content {
 	return r.receiver.Content()
 }
 
-// Status is where the replica stands.
+// Status returns the state of the replica's checkpoint.
 func (r *Replica) Status(ctx context.Context) (replica.Status, error) { return r.replica.Status(ctx) }
 
-// TakeOver ends the replica's life as one and returns what to resume; see
-// replica.TakeOver. Of the disks nothing is applied any more.
+// Promote ends replication and returns the checkpoint to resume; see replica.Replica.Promote. No
+// further disk writes are applied.
 func (r *Replica) TakeOver(ctx context.Context, epoch uint64) (replica.Checkpoint, error) {
 	checkpoint, err := r.replica.TakeOver(ctx, epoch)
 	if err == nil && r.receiver != nil {
@@ -192,15 +194,16 @@ func (r *Replica) TakeOver(ctx context.Context, epoch uint64) (replica.Checkpoin
 	return checkpoint, err
 }
 
-// StepBack leaves the last checkpoint for the one before; see replica.StepBack.
+// RevertToPrevious abandons the last checkpoint in favour of the previous checkpoint; see
+// replica.Replica.RevertToPrevious.
 func (r *Replica) StepBack(ctx context.Context) error { return r.replica.StepBack(ctx) }
 
-// Activate is to be called right before the guest runs; see replica.Activate.
+// Activate must be called immediately before the guest runs; see replica.Replica.Activate.
 func (r *Replica) Activate(ctx context.Context) (string, error) { return r.replica.Activate(ctx) }
 
-// TakeOverDisks fences older owners and lets go of the disks, for a guest that is
-// booted and not resumed: as their last write left them, or if that was in the
-// middle of a resync, as they were before it, if that is still known.
+// PromoteDisks fences earlier owners and releases the disks, for a guest that will be booted
+// instead of resumed. The disks keep their last write. If a resync was in progress, the disks are
+// restored to their state before the resync, provided that state was preserved.
 func (r *Replica) TakeOverDisks(ctx context.Context, epoch uint64) error {
 	if err := r.replica.Fence(ctx, epoch); err != nil {
 		return err
@@ -222,11 +225,11 @@ func (r *Replica) TakeOverDisks(ctx context.Context, epoch uint64) error {
 	return r.closeDisks()
 }
 
-// Close ends all streams and lets go of the files.
+// Close ends all streams and closes the files.
 func (r *Replica) Close() error {
 	var failed error
 	if r.receiver != nil {
-		if failed = r.receiver.Close(); errors.Is(failed, undo.ErrClosed) { // taken over
+		if failed = r.receiver.Close(); errors.Is(failed, undo.ErrClosed) { // the replica was promoted
 			failed = nil
 		}
 	}
@@ -240,11 +243,11 @@ func (r *Replica) closeDisks() (err error) {
 	return err
 }
 
-// DiscardUndo removes what an earlier life as a replica left beside an image
-// that is about to be a guest's own disk, or a replica from scratch.
+// DiscardUndo removes the undo files that an image has from its time as a replica. Call it before
+// the image becomes a primary disk or a new replica.
 func DiscardUndo(path string) error { return undo.Discard(path) }
 
-// replicaDisks is a Replica as replica.Disks.
+// replicaDisks adapts a Replica to the replica.Disks interface.
 type replicaDisks Replica
 
 func (r *replicaDisks) WaitMark(ctx context.Context, sequence uint64) error {
@@ -253,9 +256,9 @@ func (r *replicaDisks) WaitMark(ctx context.Context, sequence uint64) error {
 
 func (r *replicaDisks) Sync() error { return r.receiver.Sync() }
 
-// Rollback refuses the owner's frames first: one that was received and not yet
-// applied must not land behind the rollback. Where nothing was written since the mark, as in
-// a handover, nothing has to be durable first: the guest waits for it.
+// Rollback stops the receiver first, so that a write that was received but not yet applied cannot
+// land after the rollback. If nothing was written since the marker, as in a switchover, Rollback
+// skips the syncs, which would add to the downtime.
 func (r *replicaDisks) Rollback(sequence uint64, ready func() error) error {
 	r.receiver.Stop()
 	if !r.areAt(sequence) {
@@ -263,8 +266,8 @@ func (r *replicaDisks) Rollback(sequence uint64, ready func() error) error {
 			return err
 		}
 	}
-	// What is held is of another moment: it must not come back over this one, which
-	// from here on is reached whatever happens.
+	// Content preserved for a resync belongs to another point in time and must never be restored
+	// over the checkpoint. From here on the rollback completes even after a crash.
 	if err := errors.Join(r.receiver.LetGo(), r.identity.Forget()); err != nil {
 		return err
 	}
@@ -285,7 +288,7 @@ func (r *replicaDisks) areAt(sequence uint64) bool {
 	return true
 }
 
-// logged makes durable what the disks are brought back with, and calls ready.
+// syncUndoLogs makes the undo logs durable and then calls ready.
 func (r *replicaDisks) logged(ready func() error) error {
 	for name, disk := range r.disks {
 		if err := disk.SyncLog(); err != nil {
@@ -305,7 +308,7 @@ func (r *replicaDisks) Drop(before uint64) error {
 	return nil
 }
 
-// Fold notes the first time that it shortens anything after a commit.
+// MergeMarkers emits an event the first time that it removes a marker after a commit.
 func (r *replicaDisks) Fold(keep, before uint64) error {
 	shorter := false
 	var used int64

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// A replica is known again after a boot of its host only if it was closed before,
-// and never after it was taken over.
+// TestReplicaIdentity checks that a replica keeps its identity across a host reboot only after a
+// clean close, and never after a promotion.
 func TestReplicaIsKnownAgain(t *testing.T) {
 	dir := t.TempDir()
 	open := func(boot string) *Replica {
@@ -32,7 +32,7 @@ func TestReplicaIsKnownAgain(t *testing.T) {
 		}
 		return peer.Replica
 	}
-	die := func(s *Replica) { // as a killed agent does
+	die := func(s *Replica) { // simulates a killed agent
 		if err := errors.Join(s.replica.Close(), s.closeDisks()); err != nil {
 			t.Fatal(err)
 		}
@@ -50,7 +50,7 @@ func TestReplicaIsKnownAgain(t *testing.T) {
 	if !bytes.Equal(says(s), first) {
 		t.Error("not known after a kill of the agent")
 	}
-	_ = says(s) // more than one stream
+	_ = says(s) // a second stream
 	must(s.Close())
 	s = open("2")
 	if !bytes.Equal(says(s), first) {
@@ -74,8 +74,8 @@ func TestReplicaIsKnownAgain(t *testing.T) {
 	}
 }
 
-// Checkpoint after checkpoint that comes to nothing is told once, and again only
-// after one was committed.
+// TestMarkerMergeIsReportedOnce checks that a series of abandoned checkpoints causes one event, and
+// another event only after a commit.
 func TestFoldIsNotedOnce(t *testing.T) {
 	dir := t.TempDir()
 	var noted []string

@@ -6,14 +6,14 @@ import (
 	"errors"
 )
 
-// booted looks at disks that were taken over to be booted, under a rule for what was
-// written last.
+// checkBoot checks disks that were promoted for a boot. latest is the rule for the most recent
+// writes.
 func (c *cut) booted(s *Replica, latest rule) error {
 	may := []rule{latest}
 	switch {
 	case c.hold != 0 && c.activating:
 		may = []rule{atMark(c.hold), atMark(c.acked)}
-	case c.hold != 0 && c.settling: // the one or the other, and nothing of it lost
+	case c.hold != 0 && c.settling: // either the old state or the complete new state
 		may = []rule{atMark(c.hold), nothingAcknowledgedLost}
 	case c.hold != 0 && c.kept:
 		may = []rule{atMark(c.hold)}

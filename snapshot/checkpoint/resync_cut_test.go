@@ -13,15 +13,15 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// holdMarks are the write history's marks of what a resync has to keep.
+// holdMarks is the first write-history marker used for states that a resync must preserve.
 const holdMarks = 1 << 40
 
-// resyncSteps are the life of a replica that is whole, and is written to in no order
-// that the guest had, with a link lost meanwhile, until it is whole again.
+// resyncSteps returns a scenario in which a consistent replica receives resync writes in an order
+// that the guest never produced, loses its link, and becomes consistent again.
 func (g *teller) resyncSteps() []func() error {
 	scribble := func(writes int) func() error { return func() error { return g.scribble(writes) } }
 	return []func() error{
-		g.link, g.fill, g.resync, scribble(2), g.whole, // nothing whole was there to be kept
+		g.link, g.fill, g.resync, scribble(2), g.whole, // the first resync has no consistent state to preserve
 		g.agent, g.checkpoint, scribble(3),
 		g.link, g.resync, scribble(4), g.zeroSome, g.flush, scribble(2),
 		g.link, g.resync, scribble(3), g.whole, scribble(2),
@@ -31,7 +31,7 @@ func (g *teller) resyncSteps() []func() error {
 }
 
 func init() {
-	endings["resync"] = func(*teller) error { return nil } // in the middle
+	endings["resync"] = func(*teller) error { return nil } // ends in the middle of a resync
 	endings["resync, booted"] = func(g *teller) error {
 		g.taking = true
 		err := endings["boot"](g)
@@ -41,7 +41,7 @@ func init() {
 	endings["resync, resumed"] = endings["resume"]
 }
 
-// resync begins one, and waits until that is done.
+// beginResync starts a resync and waits until the replica has processed the request.
 func (g *teller) resync() error {
 	if !g.kept && g.settled {
 		g.hold = holdMarks + uint64(len(g.writeHistory.marks))
@@ -50,13 +50,13 @@ func (g *teller) resync() error {
 	if err := g.disks.Send(mirror.KindHold, &mirror.Hold{Keep: true}); err != nil {
 		return err
 	}
-	// Zeroes where nothing is: what is after the Hold is answered after it.
+	// An empty Zero frame is a barrier: its acknowledgement proves that the Hold was processed.
 	err := g.frame(mirror.KindZero, func(id uint64) any { return &mirror.Zero{Disk: 0, ID: id, Offset: 0, Length: 0} })
 	g.kept = err == nil && g.hold != 0
 	return err
 }
 
-// whole ends it.
+// finishResync completes the resync.
 func (g *teller) whole() error {
 	g.settling = true
 	if err := g.disks.Send(mirror.KindWhole, &mirror.Whole{ID: 1}); err != nil {
@@ -75,17 +75,18 @@ func (g *teller) whole() error {
 	return nil
 }
 
-// zeroSome punches a hole over more than one record.
+// zeroSome punches a hole that spans more than one undo record.
 func (g *teller) zeroSome() error { return g.zero(g.writeHistory.begin("d0", 3, 100, true)) }
 
-// sameImages lets the identity of a replica that was copied be that of the copies.
+// rebindIdentity updates the identity file of a copied replica with the inodes of the copied
+// images.
 func sameImages(t testing.TB, config ReplicaConfig) {
 	t.Helper()
 	path := filepath.Join(config.Dir, "identity")
 	raw, err := os.ReadFile(path)
 	var record map[string]json.RawMessage
 	if err != nil || json.Unmarshal(raw, &record) != nil {
-		return // none, or torn
+		return // the file is missing or torn
 	}
 	var inodes []uint64
 	for _, d := range config.Disks {

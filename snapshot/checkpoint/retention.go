@@ -2,18 +2,19 @@ package checkpoint
 
 import "vmctl/snapshot/undo"
 
-// Retention keeps the old content of a former owner's disks that have become the replica.
+// Retention preserves the diverged content of a former owner's disks when they are reused as the
+// replica.
 type Retention struct {
-	Log     func(disk string) string   // path of the disk's log; empty: it has none
+	Log     func(disk string) string   // path of the disk's retention log; empty if it has none
 	Limit   func(diskSize int64) int64 // see undo.Retention
 	Abandon func(why error) error      // see undo.Retention
-	// Resynced is called with the size of the logs when the first resync is complete. Limit
-	// must return more than 0 afterwards.
+	// Resynced is called with the total size of the logs when the first resync is complete. From
+	// then on, Limit must return more than 0.
 	Resynced func(bytes int64) error
 }
 
-// retain opens the logs. It returns what the receiver calls after the first resync, or nil if
-// that is over.
+// retain opens the retention logs. It returns the function that the receiver calls after the first
+// resync, or nil if that resync is already complete.
 func (r *Replica) retain() (resynced func() error, err error) {
 	keep := r.config.Retention
 	if keep == nil {
@@ -44,7 +45,7 @@ func (r *Replica) retain() (resynced func() error, err error) {
 	}, nil
 }
 
-// StopRetaining closes the logs of the retention.
+// StopRetaining closes the retention logs.
 func (r *Replica) StopRetaining() {
 	for _, disk := range r.disks {
 		disk.StopRetaining()

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// A pause lengthens the interval, so that a guest stands still for a twentieth of its time at
-// most, for a quarter while it is about to be moved, which takes a few checkpoints, and for a
-// third while others wait for what it sends. A guest that waits for most of its time loses little
-// by standing still: it may do so for longer, if its output waits.
+// Long pauses lengthen the checkpoint interval, to limit the fraction of time that a guest is
+// paused. The limit is 1/20 normally, 1/4 during the few checkpoints of a live migration, and 1/3
+// while output is buffered. A mostly idle guest loses little by being paused, so with buffered
+// output it may be paused for up to maxIdlePauseFraction of the time.
 const (
 	pauseShare = 20
 	hasteShare = 4
@@ -16,27 +16,28 @@ const (
 	idleShare  = 0.6
 )
 
-// longestInterval is from one checkpoint to the next where output is held, and none waits.
+// idleOutputInterval is the checkpoint interval while output buffering is on but no output is
+// waiting.
 const longestInterval = 200 * time.Millisecond
 
-// longestYield is how long the output of a guest waits at most so that others keep their latency, unless
-// its checkpoints take long by themselves.
+// maxYieldDelay is the longest that a guest's output waits so that other guests can meet their
+// latency targets. It is exceeded if the guest's own checkpoints are slow.
 const longestYield = time.Second
 
-// Budget is what holding a guest's output may cost.
+// OutputBudget limits the cost of output buffering.
 type Budget struct {
-	Latency  time.Duration // how long it may wait, in the middle; 0: it is not held
-	Slowdown float64       // the part of its time that the guest may stand still; 0: nobody has said
+	Latency  time.Duration // target for the median output delay; 0 if output is not buffered
+	Slowdown float64       // fraction of time that the guest may be paused; 0 for the default
 }
 
-// recent holds the last pauses; one of them alone says more about the host's
-// other work than about the guest.
+// medianWindow holds the most recent durations. A single sample says more about other load on the
+// host than about the guest.
 type recent struct {
 	pauses [5]time.Duration
 	n      int
 }
 
-// add takes a pause in, none if it is zero, and gives the middle one.
+// add records a sample, unless it is zero, and returns the median.
 func (r *recent) add(pause time.Duration) time.Duration {
 	if pause > 0 {
 		r.pauses[r.n%len(r.pauses)] = pause
@@ -50,16 +51,17 @@ func (r *recent) add(pause time.Duration) time.Duration {
 	return known[(len(known)-1)/2]
 }
 
-// rhythm is when checkpoints are due, by what the last ones cost.
+// checkpointTiming computes when checkpoints are due from the cost of recent checkpoints.
 type rhythm struct {
 	pauses, costs recent
-	pause, cost   time.Duration // the middle ones
-	busy          float64       // the part of its time that the guest works
-	bytes         float64       // of memory in a checkpoint, lately
-	yields        bool          // to guests whose checkpoints cost less
+	pause, cost   time.Duration // medians of pauses and costs
+	busy          float64       // fraction of time that the guest uses the CPU
+	bytes         float64       // moving average of memory bytes per checkpoint
+	yields        bool          // the guest yields to guests with cheaper checkpoints
 }
 
-// heavyBytes is more than a guest changes to answer a client.
+// heavyBytes is the checkpoint size above which a guest counts as heavy. It is more than a guest
+// dirties to answer a client.
 const heavyBytes = 3 << 20
 
 func (r *rhythm) heavy() bool { return r.bytes > heavyBytes }
@@ -72,11 +74,11 @@ func (r *rhythm) add(report Report) {
 	}
 }
 
-// work takes in which part of its time the guest has worked lately.
+// addUtilization adds a sample of the guest's CPU utilization to the moving average.
 func (r *rhythm) work(part float64) { r.busy = (r.busy + min(part, 1)) / 2 }
 
-// least is the time from one checkpoint to the next in which the guest stands still for no
-// more than it may.
+// minInterval returns the shortest checkpoint interval that keeps the guest's pause time within
+// budget.
 func (r *rhythm) least(budget Budget) time.Duration {
 	share := budget.Slowdown
 	if share == 0 {
@@ -89,8 +91,9 @@ func (r *rhythm) least(budget Budget) time.Duration {
 	return least
 }
 
-// apart is the time from one checkpoint to the next: interval at least, or soon if that is
-// not 0. Where output is held, and none waits, it is as long as keeps the next one quick.
+// baseInterval returns the checkpoint interval while no output is waiting. The result is at least
+// interval, unless migrationInterval is set and shorter. With output buffering, the result is short
+// enough to keep the next checkpoint quick.
 func (r *rhythm) apart(interval, soon time.Duration, budget Budget) time.Duration {
 	switch {
 	case budget.Latency > 0:
@@ -105,14 +108,16 @@ func (r *rhythm) apart(interval, soon time.Duration, budget Budget) time.Duratio
 	return max(interval, r.pause*pauseShare)
 }
 
-// next is when a checkpoint is due after one that was begun. Output that waits since then, if
-// any does, has it come as late as leaves the peer the time to acknowledge it.
+// next returns when the next checkpoint is due, given the start of the previous checkpoint. If
+// output has been waiting since waitingSince, the checkpoint is due at the latest time at which the
+// peer can still acknowledge it within the latency budget.
 func (r *rhythm) next(begun, since time.Time, interval, soon time.Duration, budget Budget) time.Time {
 	calm := begun.Add(r.apart(interval, soon, budget))
 	if budget.Latency == 0 || since.IsZero() {
 		return calm
 	}
-	// A quarter more than it takes: timers are late, and a guest is slow after a pause.
+	// Allow a quarter more than the measured cost, because timers fire late and a guest is slow
+	// after a pause.
 	at := since.Add(max(budget.Latency-r.cost-r.cost/4, 0))
 	if least := begun.Add(r.least(budget)); at.Before(least) {
 		at = least

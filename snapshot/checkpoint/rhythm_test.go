@@ -10,8 +10,9 @@ import (
 
 const ms = time.Millisecond
 
-// TestApart: pauses lengthen the interval, less so while a guest is about to be moved, or
-// its output is held. Then it is as long as keeps a checkpoint quick.
+// TestBaseInterval checks that long pauses lengthen the interval, and that they do so less during a
+// migration or with output buffering. With output buffering the interval is short enough to keep
+// checkpoints quick.
 func TestApart(t *testing.T) {
 	for _, test := range []struct{ interval, soon, latency, pause, sent, want time.Duration }{
 		{500 * ms, 0, 0, 10 * ms, 0, 500 * ms},
@@ -32,8 +33,8 @@ func TestApart(t *testing.T) {
 	}
 }
 
-// TestNext: a checkpoint begins when output waits, as late as it may, and not before the guest
-// has run for as long as it is to.
+// TestNextCheckpointTime checks that waiting output triggers a checkpoint as late as the latency
+// budget allows, but not before the guest has had its share of run time.
 func TestNext(t *testing.T) {
 	begun := time.Now()
 	for _, test := range []struct {
@@ -41,15 +42,15 @@ func TestNext(t *testing.T) {
 		slowdown, busy float64
 		want           time.Duration
 	}{
-		{0, 25 * ms, 0, 1, 200 * ms},                         // none waits
-		{100 * ms, 25 * ms, 0, 1, 100 * ms},                  // at once: a checkpoint takes 25 ms
-		{100 * ms, 60 * ms, 0, 1, 128750 * time.Microsecond}, // it may wait for longer
-		{180 * ms, 60 * ms, 0, 1, 200 * ms},                  // the next one comes anyway
-		{10 * ms, 25 * ms, 0, 1, 30 * ms},                    // a guest that works: a third of its time
+		{0, 25 * ms, 0, 1, 200 * ms},                         // no output is waiting
+		{100 * ms, 25 * ms, 0, 1, 100 * ms},                  // immediately, because a checkpoint takes 25 ms
+		{100 * ms, 60 * ms, 0, 1, 128750 * time.Microsecond}, // the budget allows a delay
+		{180 * ms, 60 * ms, 0, 1, 200 * ms},                  // the regular checkpoint comes first
+		{10 * ms, 25 * ms, 0, 1, 30 * ms},                    // a busy guest is paused a third of the time
 		{10 * ms, 25 * ms, 0, 0.7, 21 * ms},
 		{10 * ms, 25 * ms, 0, 0, 16667 * time.Microsecond},
-		{10 * ms, 25 * ms, 0.1, 0, 100 * ms}, // as its user has it
-		{10 * ms, 0, 0, 1, 500 * ms},         // its output is not held
+		{10 * ms, 25 * ms, 0.1, 0, 100 * ms}, // user-defined slowdown
+		{10 * ms, 0, 0, 1, 500 * ms},         // no output buffering
 	} {
 		r, since := rhythm{busy: test.busy}, time.Time{}
 		r.add(Report{Before: 2 * ms, Pause: 10 * ms, Sent: 13 * ms})
@@ -63,7 +64,8 @@ func TestNext(t *testing.T) {
 	}
 }
 
-// TestWork: a guest that works all the time is known to, and one that waits.
+// TestCPUUsage checks that a busy process is measured as busy, and that unknown usage is not
+// mistaken for idleness.
 func TestWork(t *testing.T) {
 	var w work
 	if w.part(os.Getpid()) != 1 {
@@ -72,7 +74,7 @@ func TestWork(t *testing.T) {
 	began := time.Now()
 	w.goOn(os.Getpid())
 	var workers sync.WaitGroup
-	for range 2 { // one may have the first thread
+	for range 2 { // one worker may run on the main thread
 		workers.Go(func() {
 			runtime.LockOSThread()
 			defer runtime.UnlockOSThread()

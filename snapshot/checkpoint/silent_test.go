@@ -17,7 +17,7 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// awayGuest is a QEMU whose agent goes away; its guest is paused by its user.
+// orphanedGuest is a QEMU whose agent goes down. The guest appears to be paused by the user.
 type awayGuest struct {
 	qmptest.QEMU
 	t      *testing.T
@@ -27,7 +27,7 @@ type awayGuest struct {
 	peer   *Replica
 }
 
-// hasty has QEMU wait a second for an agent that is away, and no longer.
+// shortReconnectQEMU makes QEMU wait only one second for an agent that is down.
 type hasty struct{ qmptest.QEMU }
 
 func (h hasty) Execute(ctx context.Context, command string, args, reply any) error {
@@ -66,7 +66,7 @@ func newAwayGuest(t *testing.T) *awayGuest {
 	return g
 }
 
-// agent is a new one; the replica is outdated when it comes.
+// agent starts a new agent, with the replica outdated.
 func (g *awayGuest) agent() *Protector {
 	g.t.Helper()
 	nothing := func(context.Context) error { return nil }
@@ -80,8 +80,8 @@ func (g *awayGuest) agent() *Protector {
 	return p
 }
 
-// protect runs links until until says so, or one ends by itself. One that only
-// this machine was too slow for is followed by another.
+// protect runs Protect until the until function returns true or the link fails. It retries a link
+// that failed only because the test machine was slow.
 func (g *awayGuest) protect(p *Protector, until func() bool) error {
 	g.t.Helper()
 	for {
@@ -127,10 +127,10 @@ func (g *awayGuest) committed() uint64 {
 	return status.Sequence
 }
 
-// TestAgentAwayLongerThanTheMirrorWaits is the silent corruption: QEMU gives the
-// mirror up, the guest writes on, and what it writes is nowhere but on its own
-// disk, although a new agent's link is in sync with what it has seen. No checkpoint
-// may be committed over such a mirror; made anew, it is compared in full.
+// TestNoCheckpointAfterMirrorTimeout guards against silent corruption. When the agent is down for
+// too long, QEMU abandons the mirror and later writes reach only the local disk, although a new
+// agent's link appears to be in sync. No checkpoint may be committed over such a mirror, and a
+// restarted mirror must be resynced in full.
 func TestAgentAwayLongerThanTheMirrorWaits(t *testing.T) {
 	g := newAwayGuest(t)
 	first := g.agent()
@@ -140,7 +140,7 @@ func TestAgentAwayLongerThanTheMirrorWaits(t *testing.T) {
 	must(t, first.Close())
 	before := g.committed()
 
-	g.IO(t, "write -P 2 64k 64k") // waits for the agent, and then goes past the mirror
+	g.IO(t, "write -P 2 64k 64k") // waits for the agent, then bypasses the mirror
 	if err := g.config.Mirror.Check(t.Context()); !errors.Is(err, vm.ErrMirror) {
 		t.Errorf("the mirror gave up and is said to be good: %v", err)
 	}
@@ -148,7 +148,7 @@ func TestAgentAwayLongerThanTheMirrorWaits(t *testing.T) {
 
 	second := g.agent()
 	defer func() { must(t, second.Close()) }()
-	// The compare makes disks and replica equal; then the guest writes on.
+	// The resync makes the disk and the replica equal, and then the guest writes again.
 	wrote := false
 	err := g.protect(second, func() bool {
 		if second.Disks().Phase == mirror.InSync && !wrote {

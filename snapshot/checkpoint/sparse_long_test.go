@@ -19,8 +19,8 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// TestSparse writes, zeroes and discards through the guest's device: the
-// replica's content is the owner's, and it takes no more space.
+// TestSparse writes, zeroes and discards through the guest's block device, and checks that the
+// replica matches the owner's disk without using more space.
 func TestSparse(t *testing.T) {
 	dir := t.TempDir()
 	image := filepath.Join(dir, "disk.raw")
@@ -36,7 +36,7 @@ func TestSparse(t *testing.T) {
 	nothing := func(context.Context) error { return nil }
 	owner, err := mirror.New(mirror.Options{
 		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), Degrade: nothing, InSync: nothing,
-		AckDeadline: 20 * time.Second, // whatever else this machine does
+		AckDeadline: 20 * time.Second, // tolerate a heavily loaded machine
 	}, log)
 	check(t, err)
 	listeners, err := owner.Listen()
@@ -52,7 +52,7 @@ func TestSparse(t *testing.T) {
 	go func() { over <- peer.Serve(ctx, wire.NewConn(y, wire.Options{})) }()
 	defer func() { cancel(); <-over; <-over }()
 
-	synced := func() { // and what was discarded, which is answered first, is compared
+	synced := func() { // also waits for the resync of discards, which are acknowledged early
 		t.Helper()
 		is := func() bool { s := owner.State(); return s.Phase == mirror.InSync && s.Dirty == 0 }
 		for deadline := time.Now().Add(30 * time.Second); !is(); time.Sleep(5 * time.Millisecond) {
@@ -64,12 +64,12 @@ func TestSparse(t *testing.T) {
 	synced()
 	for _, step := range []struct {
 		do             string
-		owner, replica int64 // MiB that they may take at most
+		owner, replica int64 // maximum allocated MiB
 	}{
 		{"write -P 7 0 32M", 32, 32},
 		{"write -P 0 16M 8M", 24, 24},
-		{"write -z -u 8M 4M", 24, 20}, // QEMU's mirror drops the word that the owner may unmap it
-		{"discard 0 4M", 24, 20},      // and all of this
+		{"write -z -u 8M 4M", 24, 20}, // QEMU's mirror drops the unmap flag for the owner's disk
+		{"discard 0 4M", 24, 20},      // and drops the owner's discard entirely
 		{"write -P 9 8M 1M", 24, 21},
 		{"write -P 0 0 64M", 0, 0},
 	} {
@@ -82,7 +82,7 @@ func TestSparse(t *testing.T) {
 		if !bytes.Equal(want, got) {
 			t.Errorf("after %q the replica differs", step.do)
 		}
-		// The file system's own blocks may count too.
+		// Allow for file system metadata blocks.
 		const slack = 256 << 10
 		if n := allocated(t, image); n > step.owner<<20+slack {
 			t.Errorf("after %q the owner's image takes %d KiB, want %d MiB", step.do, n>>10, step.owner)

@@ -21,7 +21,7 @@ type monitor interface {
 	Execute(ctx context.Context, command string, args, reply any) error
 }
 
-// mirrored describes a QEMU's disk to a Protector; its sockets are in dir.
+// mirrorConfig returns a ProtectorConfig for a QEMU's disk, with its sockets in dir.
 func mirrored(monitor monitor, dir string, size int64) ProtectorConfig {
 	m := &vm.Mirror{Numbers: []int{0}, Monitor: monitor, Disks: []string{"disk"}, Target: filepath.Join(dir, "repl"), Export: filepath.Join(dir, "exp")}
 	return ProtectorConfig{
@@ -30,7 +30,7 @@ func mirrored(monitor monitor, dir string, size int64) ProtectorConfig {
 	}
 }
 
-// stillGuest is the machine of a QEMU that never runs its guest.
+// pausedMachine is the Machine of a QEMU that never runs its guest.
 type stillGuest struct {
 	Machine
 	monitor monitor

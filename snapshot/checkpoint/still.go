@@ -11,46 +11,47 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// Still is a guest as it was at one instant, for whoever keeps it.
+// Capture is a point-in-time capture of a guest, to be stored as a snapshot.
 type Still struct {
 	Time     time.Time
-	Pause    time.Duration // it stood still
-	RunState string        // before that, in QEMU's words
+	Pause    time.Duration // how long the guest was paused
+	RunState string        // QEMU's run state before the pause
 	Devices  []byte
-	Memory   *memory.Content // nil: only its disks were taken; else whoever has it closes it
-	// Since is an earlier instant: the memory has only what may have changed since then. Empty:
-	// it has all.
+	Memory   *memory.Content // nil if only the disks were captured; its holder must close it
+	// Since names an earlier capture. Memory then holds only the pages that may have changed since
+	// that capture. If Since is empty, Memory is complete.
 	Since string
-	// Baseline is this instant's memory for the next one; Close closes it unless it was taken away.
+	// Baseline lets the next capture be incremental. Close closes Baseline unless the caller has
+	// taken it and set the field to nil.
 	Baseline *memory.Baseline
 }
 
-// StillConfig describes a guest to be taken once.
+// CaptureConfig describes a one-time capture of a guest.
 type StillConfig struct {
 	UUID    string
 	Machine Machine
-	Counter string // file that numbers the pauses
-	Turns   *Turns // to stand still, with this node's other guests
+	Counter string // path of the counter file that numbers the pauses
+	Turns   *Turns // serializes the pauses of this node's guests
 	Log     *slog.Logger
 
-	RAM       string // path of the RAM file; empty: the memory is not taken
+	RAM       string // path of the RAM file; empty to capture only the disks
 	RAMSize   int64
 	Dirty     *memory.DirtyLog
-	PID       int                         // of QEMU
+	PID       int                         // QEMU's process ID
 	DiskFiles func() []string             // see ProtectorConfig
 	Screen    func(context.Context) error // see ProtectorConfig
 
 	Take
 }
 
-// Take says how a guest is taken.
+// CaptureOptions controls how a guest is captured.
 type Take struct {
-	// Disks is called while the guest stands still, and takes its disks.
+	// Disks captures the disks. It is called while the guest is paused.
 	Disks func(context.Context) error
-	// Around, if set, calls do, in which the guest stands still: what else the guest is to do
-	// for it is done before and after that, as close as can be.
+	// Around, if set, must call do, which pauses and captures the guest. It lets the caller act on
+	// the guest immediately before and after the pause.
 	Around func(ctx context.Context, do func(context.Context) error) error
-	ID     string // names the instant
+	ID     string // name of the capture
 	Spool  memory.SpoolOptions
 }
 
@@ -61,10 +62,10 @@ func (t Take) around(ctx context.Context, do func(context.Context) error) error 
 	return t.Around(ctx, do)
 }
 
-// errClosed: nobody protects the guest any more.
+// errClosed means that the Protector has been closed.
 var errClosed = errors.New("the protection of the guest has ended")
 
-// use has checkpoints and snapshots take turns, until release.
+// lockCapture serializes checkpoints and snapshots. The caller must call release.
 func (p *Protector) use(ctx context.Context) (release func(), err error) {
 	select {
 	case p.using <- struct{}{}:
@@ -76,11 +77,11 @@ func (p *Protector) use(ctx context.Context) (release func(), err error) {
 	}
 }
 
-// Copies says whether the guest has checkpoints.
+// HasCheckpoints reports whether the Protector replicates guest memory as well as disks.
 func (p *Protector) Copies() bool { return p.sender != nil }
 
-// Still takes the guest between two checkpoints, with its memory or without. Checkpoints continue
-// while most of the memory is copied.
+// Capture captures the guest between two checkpoints, with or without its memory. Checkpoints
+// continue while most of the memory is copied.
 func (p *Protector) Still(ctx context.Context, take Take, withMemory bool) (still Still, err error) {
 	if withMemory {
 		still, err = p.takeOnce(ctx, take)
@@ -96,7 +97,7 @@ func (p *Protector) Still(ctx context.Context, take Take, withMemory bool) (stil
 	return still, err
 }
 
-// TakeStill takes a guest that has no checkpoints.
+// CaptureGuest captures a guest that has no checkpoints.
 func TakeStill(ctx context.Context, c StillConfig) (still Still, err error) {
 	p := &Protector{log: c.Log.With("guest", c.UUID), using: make(chan struct{}, 1), config: ProtectorConfig{
 		UUID: c.UUID, Machine: c.Machine, Counter: c.Counter, Turns: c.Turns, Log: c.Log,
@@ -109,7 +110,7 @@ func TakeStill(ctx context.Context, c StillConfig) (still Still, err error) {
 	return p.Still(ctx, c.Take, c.RAM != "")
 }
 
-// Close lets go of what was taken.
+// Close releases the captured memory and the baseline.
 func (s *Still) Close() (err error) {
 	s.Baseline.Close()
 	if s.Baseline = nil; s.Memory != nil {
@@ -119,7 +120,8 @@ func (s *Still) Close() (err error) {
 	return err
 }
 
-// takeOnce spools the memory while the guest runs, and the rest while it is paused.
+// captureWithMemory spools most of the memory while the guest runs, and the remainder while it is
+// paused.
 func (p *Protector) takeOnce(ctx context.Context, take Take) (still Still, err error) {
 	image, err := memory.Open(p.config.RAM, p.config.RAMSize)
 	if err != nil {
@@ -143,7 +145,7 @@ func (p *Protector) takeOnce(ctx context.Context, take Take) (still Still, err e
 	return still, err
 }
 
-// catchUp spools the running guest's memory while the passes shrink.
+// precopyToSpool spools the running guest's memory for as long as the passes shrink.
 func catchUp(ctx context.Context, spool *memory.Spool) error {
 	var c convergence
 	for changed := uint64(unknownPages); ; {
@@ -169,7 +171,7 @@ func (p *Protector) pauseFor(ctx context.Context, take Take, spool *memory.Spool
 	}
 	defer release()
 	p.writeBehind(ctx)
-	if spool.Tracked() { // the turn may have been long in coming
+	if spool.Tracked() { // catch up after a possibly long wait for the lock
 		if err := catchUp(ctx, spool); err != nil {
 			return taken, err
 		}
@@ -187,7 +189,7 @@ func (p *Protector) pauseFor(ctx context.Context, take Take, spool *memory.Spool
 	return taken, err
 }
 
-// takeDisks has the guest stand still for its disks alone.
+// captureDisksOnly pauses the guest to capture its disks, without memory or device state.
 func (p *Protector) takeDisks(ctx context.Context, take Take) (still Still, err error) {
 	if still.RunState, err = p.config.Machine.Doing(ctx); err != nil {
 		return still, err

@@ -10,16 +10,16 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// TestStopMirror takes the mirrors of a guest down whose write waits for a peer that
-// is gone: the write goes on at once, and then QEMU makes the disk larger, which it
-// refuses under a mirror.
+// TestStopMirror stops the mirrors while a write waits for an unreachable peer. The write must
+// complete immediately, and QEMU must then be able to grow the disk, which it refuses to do under a
+// mirror.
 func TestStopMirror(t *testing.T) {
 	config, monitor, file := unmirrored(t)
 	m := config.Mirror
 	agent := newKeeper(t, config, file, false)
 	check(t, m.Start(t.Context()))
 	agent.stop()
-	agent = newKeeper(t, config, file, true) // its replica counts, and can be outdated by nobody
+	agent = newKeeper(t, config, file, true) // the replica is in sync and cannot be marked outdated
 	monitor.IO(t, "aio_write -q -P 9 0 1M")
 	eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
 	if err := monitor.ResizeDisk(t, 2*sparseDisk); err == nil {
@@ -45,9 +45,9 @@ func TestStopMirror(t *testing.T) {
 	check(t, m.Check(t.Context()))
 }
 
-// TestMirrorEndsUnderWrites takes the mirrors of a guest down that is writing. QEMU
-// keeps a map of such writes, and crashed if it was ended by force: at once where the
-// disk, and so the map, is large.
+// TestStopMirrorDuringWrites stops the mirrors while writes are in flight. QEMU tracks such writes
+// in a bitmap and crashes if the job is force-cancelled under them. A large disk, and thus a large
+// bitmap, triggers the crash immediately.
 func TestMirrorEndsUnderWrites(t *testing.T) {
 	const size = 1 << 40
 	start := func(t *testing.T) (keeper, qmptest.QEMU) {
@@ -60,7 +60,7 @@ func TestMirrorEndsUnderWrites(t *testing.T) {
 		agent := newKeeper(t, config, file, false)
 		check(t, config.Mirror.Start(t.Context()))
 		agent.stop()
-		return newKeeper(t, config, file, true), monitor // its replica counts
+		return newKeeper(t, config, file, true), monitor // the replica is in sync
 	}
 	t.Run("good", func(t *testing.T) {
 		agent, monitor := start(t)
@@ -69,14 +69,15 @@ func TestMirrorEndsUnderWrites(t *testing.T) {
 		ended := make(chan error, 1)
 		go func() { ended <- agent.endMirror(t.Context()) }()
 		time.Sleep(100 * time.Millisecond)
-		agent.replicator.NoteOutdated() // the write goes on
+		agent.replicator.NoteOutdated() // lets the write complete
 		check(t, agent.replicator.Recheck())
 		check(t, <-ended)
 		monitor.IO(t, "write -P 3 0 1M")
 	})
 	t.Run("failed", func(t *testing.T) {
 		agent, monitor := start(t)
-		// A connection that is being made anew cannot be cut: QEMU would make it all the same.
+		// Wait for the reconnect first. A connection that is being re-established cannot be cut,
+		// because QEMU would complete it anyway.
 		monitor.IO(t, "aio_write -q -P 9 0 1M")
 		eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
 		monitor.CutMirror(t)

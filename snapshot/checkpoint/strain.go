@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// backoff is how long to wait after an attempt that has cost the guest something and made no
-// checkpoint: as long as it was paused or throttled, and twice as long with each further failure.
+// backoff returns the wait after a failed attempt that paused or throttled the guest for the
+// duration cost. The wait starts at cost and doubles with each further failure, up to a limit.
 func backoff(cost time.Duration, failures int) time.Duration {
 	return min(cost*time.Duration(min(1<<min(failures-1, 5), pauseShare)), max(cost, time.Minute))
 }
 
-// strainOf says why checkpoints come less often than asked, or slow the guest; empty: they do not.
-// pause and cost are the medians of the last ones.
+// describeStrain explains why checkpoints are less frequent than configured or slow the guest down.
+// It returns "" if neither is the case. pause and cost are the medians of recent checkpoints.
 func strainOf(r Report, failed error, pause, cost, interval time.Duration, hashing bool) string {
 	why := ""
 	if hashing {
@@ -39,7 +39,7 @@ func strainOf(r Report, failed error, pause, cost, interval time.Duration, hashi
 		max(kept, r.Sent).Round(100*time.Millisecond), float64(r.Memory)/1e6, float64(r.Memory)/1e6/r.Sent.Seconds())
 }
 
-// delayedBy describes a pre-copy that is still under way.
+// describeDelay describes a slow pre-copy that is still in progress.
 func delayedBy(throttle float64, r rates) string {
 	if throttle > 0 {
 		return fmt.Sprintf("the next checkpoint is delayed, and the guest is throttled by %.0f %%: %v", 100*throttle, r)
@@ -47,7 +47,8 @@ func delayedBy(throttle float64, r rates) string {
 	return fmt.Sprintf("the next checkpoint is delayed, because the guest's dirty pages do not drain: %v", r)
 }
 
-// Strain says why checkpoints come less often than asked, or slow the guest; empty: they do not.
+// Strain explains why checkpoints are less frequent than configured or slow the guest down. It
+// returns "" if neither is the case.
 func (p *Protector) Strain() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -60,7 +61,7 @@ func (p *Protector) setStrain(strain string) {
 	p.strain = strain
 }
 
-// TooBusySince says whether pre-copy has given up an attempt that began after a time.
+// FailedToConvergeSince reports whether pre-copy has abandoned an attempt that started after t.
 func (p *Protector) TooBusySince(t time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

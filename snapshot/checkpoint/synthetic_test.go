@@ -22,10 +22,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// synthetic is a guest without QEMU, as its agent sees QEMU: it writes memory and
-// disks, every disk write first to the disk and then through NBD to the mirror's
-// target (write-blocking); stop waits for writes under way; a mirror whose target
-// has gone connects again and sends again what was not answered.
+// syntheticGuest simulates QEMU as the agent sees it. It writes to memory and disks. Each disk
+// write goes to the local disk and then over NBD to the mirror target, as in write-blocking mode. A
+// pause waits for writes in flight. A mirror that loses its target reconnects and resends the
+// unanswered write.
 type synthetic struct {
 	dir          string
 	writeHistory *writeHistory
@@ -34,12 +34,12 @@ type synthetic struct {
 	export       *nbd.Server
 
 	mu       sync.Mutex
-	content  map[string][]byte // the disks themselves
+	content  map[string][]byte // disk contents
 	links    map[string]*mirrorLink
 	instants map[uint64][]byte
 	pause    uint64
 
-	run     chan struct{} // a token for each writer; whoever stops the guest has all
+	run     chan struct{} // one token per writer; a pause takes all tokens
 	stopped bool
 	dead    context.Context
 	kill    context.CancelFunc
@@ -98,7 +98,7 @@ func (d *liveDisk) WriteAt([]byte, int64) (int, error) { return 0, nbd.ErrNotSup
 func (d *liveDisk) Discard(int64, int64, bool) error   { return nbd.ErrNotSupported }
 func (d *liveDisk) Flush() error                       { return nil }
 
-// begin lets the guest run.
+// begin starts the guest's writers.
 func (g *synthetic) begin(seed uint64) {
 	for n := range syntheticWriters {
 		g.run <- struct{}{}
@@ -106,7 +106,7 @@ func (g *synthetic) begin(seed uint64) {
 	}
 }
 
-// work is one writer. It has sectors and pages of its own.
+// work runs writer n, which has its own sectors and pages.
 func (g *synthetic) work(random *rand.Rand, n int) {
 	for {
 		select {
@@ -117,14 +117,14 @@ func (g *synthetic) work(random *rand.Rand, n int) {
 		page := (random.IntN(tellerRAM/memory.PageSize/syntheticWriters)*syntheticWriters + n) * memory.PageSize
 		g.ram[page+random.IntN(memory.PageSize)]++
 		if g.write(random, n) != nil {
-			return // dead: never stopped and drained again
+			return // the guest is dead, so the token is not returned
 		}
 		g.run <- struct{}{}
 		time.Sleep(time.Duration(random.IntN(600)) * time.Microsecond)
 	}
 }
 
-// write does one write of the guest's.
+// write performs one guest disk write.
 func (g *synthetic) write(random *rand.Rand, n int) error {
 	d := g.disks[random.IntN(len(g.disks))]
 	share := int(d.Size/sector) / syntheticWriters
@@ -146,7 +146,7 @@ func (g *synthetic) write(random *rand.Rand, n int) error {
 	return nil
 }
 
-// goodMirror carries every write by itself.
+// healthyMirror is a Mirror that never fails. The test delivers the writes itself.
 type goodMirror struct{}
 
 func (goodMirror) Start(context.Context) error                       { return nil }
@@ -167,7 +167,7 @@ func (g *synthetic) Continue(context.Context) error {
 	return nil
 }
 
-// StandStill stops the guest once its writes are answered, as QEMU does.
+// StopCPUs pauses the guest once its writes are acknowledged, as QEMU does.
 func (g *synthetic) StandStill(ctx context.Context) error {
 	for had := range syntheticWriters {
 		select {
@@ -201,7 +201,7 @@ func (g *synthetic) Exclusive(ctx context.Context, f func(context.Context) error
 	return f(ctx)
 }
 
-// mirrorLink is a mirror's way to its target, for one write after the other.
+// mirrorLink is a mirror's NBD connection to its target. It carries one write at a time.
 type mirrorLink struct {
 	g    *synthetic
 	disk string
@@ -218,7 +218,7 @@ func (l *mirrorLink) close() {
 	}
 }
 
-// forward sends a write until it is answered, or the guest is dead.
+// forward resends a write until it is acknowledged or the guest is killed.
 func (l *mirrorLink) forward(w ledgerWrite) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -265,12 +265,12 @@ func (l *mirrorLink) try(w ledgerWrite) error {
 		return err
 	}
 	if number := binary.BigEndian.Uint32(answer[4:]); number != 0 || binary.BigEndian.Uint64(answer[8:]) != w.id {
-		panic(fmt.Sprintf("the mirror's target fails a write: error %d", number)) // QEMU would go on without it
+		panic(fmt.Sprintf("the mirror's target fails a write: error %d", number)) // QEMU would continue without the mirror
 	}
 	return nil
 }
 
-// enter is the oldest handshake that there is.
+// handshake performs the simplest NBD handshake.
 func (l *mirrorLink) enter() error {
 	var hello [18]byte
 	if _, err := io.ReadFull(l.conn, hello[:]); err != nil {

@@ -14,8 +14,8 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// Devices and memory are taken at the same time: the pause is as long as one of them. Otherwise
-// this test hangs.
+// TestDevicesAndMemoryAreCapturedConcurrently checks that device state and memory are saved in
+// parallel. The test hangs if they are not.
 func TestDevicesAndMemoryAreTakenTogether(t *testing.T) {
 	g, both := newFakeGuest(t, 1<<20, nil), make(chan struct{})
 	g.peeking = func() { <-both }
@@ -30,9 +30,9 @@ func TestDevicesAndMemoryAreTakenTogether(t *testing.T) {
 	g.isReplicated(t)
 }
 
-// What QEMU keeps to itself is brought into the RAM file while the guest stands
-// still, and is in the same checkpoint. While it cannot be had there are none, and
-// the link stays.
+// TestVideoRAMIsPartOfACheckpoint checks that QEMU's private memory is copied into the RAM file
+// during the pause and is included in the same checkpoint. While that memory is unavailable,
+// checkpoints are skipped and the link stays up.
 func TestScreenIsPartOfACheckpoint(t *testing.T) {
 	const size, at = 1 << 20, 1<<20 - memory.PageSize
 	g := newFakeGuest(t, size, func([]byte) {})
@@ -68,9 +68,9 @@ func TestScreenIsPartOfACheckpoint(t *testing.T) {
 	}
 }
 
-// A checkpoint of a guest that its user has paused has that state, and neither
-// stops nor continues it; the guard is not to continue it either. One that runs
-// is stopped under the guard's eyes.
+// TestPausedGuestIsLeftPaused checks that a checkpoint of a guest paused by the user records that
+// state, does not stop or resume the guest, and does not involve the guard. A running guest is
+// paused under the guard's supervision.
 func TestPausedGuestIsLeftPaused(t *testing.T) {
 	for _, test := range []struct {
 		paused bool
@@ -91,8 +91,8 @@ func TestPausedGuestIsLeftPaused(t *testing.T) {
 	}
 }
 
-// A state that cannot be saved makes no checkpoint; the guest goes on, and what
-// it wrote is in the next one.
+// TestFailedDeviceSaveLosesNoPages checks that a failure to save device state produces no
+// checkpoint, that the guest resumes, and that its dirty pages are in the next checkpoint.
 func TestFailedDevicesLoseNoPage(t *testing.T) {
 	const size = 8 << 20
 	g := newFakeGuest(t, size, nil)
@@ -104,7 +104,7 @@ func TestFailedDevicesLoseNoPage(t *testing.T) {
 	g.checkpoint(t, p)
 	broken := errors.New("no state")
 	g.devices = func(context.Context) ([]byte, error) { return nil, broken }
-	if _, err := rand.Read(g.ram); err != nil { // nothing that could be made smaller
+	if _, err := rand.Read(g.ram); err != nil { // incompressible
 		t.Fatal(err)
 	}
 	if _, err := p.checkpoint(t.Context()); !errors.Is(err, broken) || !g.running.Load() {

@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	tellerRAM   = 70 * memory.PageSize // more than one block, not a whole number of them
+	tellerRAM   = 70 * memory.PageSize // more than one block, and not a multiple of the block size
 	tellerEpoch = 3
 )
 
-// teller is an owner without QEMU that tells a replica's life step by step, and
-// keeps account of what the replica has promised.
+// scriptedOwner simulates an owner without QEMU. It drives a replica step by step and records what
+// the replica has acknowledged.
 type teller struct {
 	t            testing.TB
 	random       *rand.Rand
@@ -45,21 +45,22 @@ type teller struct {
 	number   uint64
 	instants map[uint64][]byte
 
-	tried, acked uint64 // checkpoints
-	floor        uint64 // acknowledged
+	tried, acked uint64 // last checkpoint sent, and last acknowledged
+	floor        uint64 // acknowledged epoch floor
 	voiding      bool
 	voided       bool
-	taking       bool // a takeover has begun
-	activating   bool // the disks' rollback, too
-	taken        bool // and was done
+	taking       bool // a promotion has started
+	activating   bool // the disk rollback has started too
+	taken        bool // the promotion is complete
 
-	hold     uint64 // mark of the content that is to be kept, 0: none
-	kept     bool   // it is
-	settling bool   // it is to be forgotten
-	settled  bool   // something was whole
+	hold     uint64 // marker of the state that a resync must preserve; 0 for none
+	kept     bool   // the replica has confirmed that it preserves that state
+	settling bool   // the resync is ending, so that state may be dropped
+	settled  bool   // the replica has been consistent at least once
 }
 
-// replicaIn describes a replica under root, its memory in ram.
+// replicaConfigIn returns the configuration of a replica in the directory root, with its memory in
+// the directory ram.
 func replicaIn(root, ram string) ReplicaConfig {
 	config := ReplicaConfig{
 		UUID: "8f14e45f-ceea-467f-9538-6d1a1f0f1a11", Epoch: tellerEpoch, Dir: filepath.Join(root, "guest", "replica"), RAMDir: ram,
@@ -88,13 +89,14 @@ func newTeller(t testing.TB, seed uint64, config ReplicaConfig) *teller {
 	return g
 }
 
-// Next numbers the checkpoints.
+// Next implements replica.Sequencer.
 func (g *teller) Next(above uint64) (uint64, error) {
 	g.number = max(g.number, above) + 1
 	return g.number, nil
 }
 
-// agent starts a new agent: its first checkpoint is full, because it has another spec.
+// restartAgent simulates a new agent. The agent uses a new spec hash, so its first checkpoint is a
+// full image.
 func (g *teller) agent() error {
 	if err := g.closeSender(); err != nil {
 		return err
@@ -120,14 +122,14 @@ func (g *teller) closeSender() (err error) {
 	return err
 }
 
-// join connects to a server of streams.
+// connect starts serve on one end of a pipe and returns the other end.
 func join(serve func(context.Context, Stream) error) Stream {
 	near, far := net.Pipe()
 	go func() { _ = serve(context.Background(), wire.NewConn(far, wire.Options{})) }()
 	return wire.NewConn(near, wire.Options{})
 }
 
-// link begins to replicate the disks.
+// connectDisks opens a disk replication stream.
 func (g *teller) link() error {
 	g.disks, g.lastID = join(g.s.ServeDisks), 0
 	hello := &mirror.Hello{Guest: g.config.UUID, Epoch: g.config.Epoch, Holds: true}
@@ -137,11 +139,12 @@ func (g *teller) link() error {
 	return g.disks.Send(mirror.KindHello, hello)
 }
 
-// frame sends one frame and waits until it is applied.
+// frame sends one frame and waits until the replica has applied it.
 func (g *teller) frame(kind wire.Kind, body func(id uint64) any) error {
 	g.lastID++
-	// A replica that has failed complains, and takes nothing: neither may wait for
-	// the other. A frame that is not taken is one that is not answered.
+	// Send in the background: a failed replica writes an error and stops reading, which would
+	// deadlock a synchronous send. The send error can be ignored, because an unread frame is never
+	// acknowledged.
 	stream, message := g.disks, body(g.lastID)
 	go func() { _ = stream.Send(kind, message) }()
 	for {
@@ -184,7 +187,7 @@ func (g *teller) zero(w ledgerWrite) error {
 	return err
 }
 
-// fill writes all of every disk.
+// fill writes every sector of every disk.
 func (g *teller) fill() error {
 	for _, d := range g.config.Disks {
 		if err := g.write(g.writeHistory.begin(d.Name, 0, int(d.Size/sector), false)); err != nil {
@@ -194,7 +197,7 @@ func (g *teller) fill() error {
 	return nil
 }
 
-// scribble does some writes.
+// writeRandom performs the given number of random writes.
 func (g *teller) scribble(writes int) error {
 	for range writes {
 		w := g.writeHistory.some(g.random)
@@ -209,7 +212,7 @@ func (g *teller) scribble(writes int) error {
 	return nil
 }
 
-// pause takes a checkpoint without sending it.
+// pause captures a checkpoint and sends only its disk marker.
 func (g *teller) pause() (out replica.Outgoing, err error) {
 	for range 5 {
 		page := g.random.IntN(tellerRAM/memory.PageSize) * memory.PageSize
@@ -231,7 +234,7 @@ func (g *teller) pause() (out replica.Outgoing, err error) {
 	return out, g.frame(mirror.KindMarker, func(id uint64) any { return &mirror.Marker{ID: id, Sequence: out.Sequence} })
 }
 
-// checkpoint takes one, goes on writing, and sends it.
+// checkpoint captures a checkpoint, writes more data, and then sends the checkpoint.
 func (g *teller) checkpoint() error {
 	out, err := g.pause()
 	if err != nil {
@@ -249,7 +252,7 @@ func (g *teller) checkpoint() error {
 	return nil
 }
 
-// abandon takes a checkpoint of which only the marker arrives.
+// abandon captures a checkpoint of which only the marker reaches the replica.
 func (g *teller) abandon() error {
 	if _, err := g.pause(); err != nil {
 		return err
@@ -257,7 +260,7 @@ func (g *teller) abandon() error {
 	return g.scribble(3)
 }
 
-// flush is what the peer does every second.
+// flush syncs the replica's disks, as the peer does every second.
 func (g *teller) flush() error {
 	if err := g.s.receiver.Sync(); err != nil {
 		return err

@@ -7,16 +7,16 @@ import (
 	"time"
 )
 
-// turnPatience is how long a guest's pause waits for another guest's at most:
-// one that hangs holds up nobody else's checkpoints.
+// pauseSlotTimeout is the longest that a guest waits for another guest's pause, so that a hung
+// pause does not block the checkpoints of other guests.
 const turnPatience = 200 * time.Millisecond
 
-// Turns has the guests of a node stopped one after the other: pauses at the
-// same time share the processors, and all of them are longer. It is safe for
-// concurrent use; a nil *Turns is no limit.
+// PauseScheduler pauses the guests of a node one at a time. Simultaneous pauses would compete for
+// CPUs and all take longer. It is safe for concurrent use, and a nil *PauseScheduler imposes no
+// limit.
 type Turns struct {
 	taken chan struct{}
-	light atomic.Pointer[waited] // the last checkpoint with little in it that output waited for
+	light atomic.Pointer[waited] // the last small checkpoint that output waited for
 }
 
 type waited struct {
@@ -24,11 +24,11 @@ type waited struct {
 	at time.Time
 }
 
-// NewTurns returns turns that nobody has.
+// NewPauseScheduler returns an idle PauseScheduler.
 func NewTurns() *Turns { return &Turns{taken: make(chan struct{}, 1)} }
 
-// take waits for the turn, which release ends, once. After turnPatience it goes
-// without.
+// acquire waits for the pause slot and returns an idempotent function that releases it. After
+// pauseSlotTimeout, acquire returns without the slot.
 func (t *Turns) take(ctx context.Context) (release func()) {
 	if t == nil {
 		return func() {}
@@ -44,11 +44,13 @@ func (t *Turns) take(ctx context.Context) (release func()) {
 	return func() {}
 }
 
-// lightFor is how long heavy guests give way after a light one was waited for.
+// yieldPeriod is how long heavy guests yield after output has waited for a light guest's
+// checkpoint.
 const lightFor = time.Second
 
-// yields says whether a guest is to give way: it is heavy, and others that are not have output
-// that waits. awaited says that its own does.
+// shouldYield reports whether guest should postpone its checkpoints because it is heavy and a light
+// guest has recently had output waiting. outputWaiting tells whether guest itself has output
+// waiting.
 func (t *Turns) yields(guest *rhythm, awaited bool, now time.Time) bool {
 	if t == nil {
 		return false

@@ -42,7 +42,7 @@ func TestATurnThatHangsHoldsUpNobodyForLong(t *testing.T) {
 		turns := NewTurns()
 		hanging := turns.take(t.Context())
 		began := time.Now()
-		turns.take(t.Context())() // without the turn: ends nobody else's
+		turns.take(t.Context())() // times out without the slot, so the release has no effect
 		if waited := time.Since(began); waited != turnPatience {
 			t.Errorf("waited %v", waited)
 		}
@@ -61,8 +61,8 @@ func TestATurnThatHangsHoldsUpNobodyForLong(t *testing.T) {
 	})
 }
 
-// TestASlowedGuestHoldsUpNobody: a guest that stands still to be slowed does not have the
-// turn meanwhile.
+// TestSlowdownReleasesThePauseSlot checks that a guest does not hold the pause slot while its pause
+// is extended to slow it down.
 func TestASlowedGuestHoldsUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &Protector{config: ProtectorConfig{Turns: NewTurns(), Pace: func() Pace { return Pace{Slowdown: 0.5} }}, work: work{runs: time.Now()}}
@@ -81,7 +81,7 @@ func TestASlowedGuestHoldsUpNobody(t *testing.T) {
 		if slowed.held != longestHold {
 			t.Errorf("slowed by %v", slowed.held)
 		}
-		slowed.endTurn() // again, as its checkpoint ends
+		slowed.endTurn() // second release, as at the end of a checkpoint
 		began := time.Now()
 		p.config.Turns.take(t.Context())
 		if time.Since(began) == 0 {

@@ -7,8 +7,8 @@ import (
 	"vmctl/snapshot/mirror"
 )
 
-// Verify compares the guest's disks with its replica, which must be in sync;
-// see replicator.Verify. A guest without disks has nothing to compare.
+// Verify compares the guest's disks with the replica, which must be in sync; see
+// mirror.Replicator.Verify. It does nothing for a guest without disks.
 func (p *Protector) Verify(ctx context.Context, tell func(mirror.Verified)) (mirror.Verified, error) {
 	if p.replicator == nil {
 		return mirror.Verified{}, nil
@@ -20,8 +20,8 @@ func (p *Protector) Verify(ctx context.Context, tell func(mirror.Verified)) (mir
 	return v, nil
 }
 
-// Repaired is what the present link's compare has sent: how many bytes, and the
-// first ranges.
+// Repaired returns how many bytes the resync on the current link has sent, and the first ranges
+// that differed.
 func (p *Protector) Repaired() (int64, []mirror.Range) {
 	if p.replicator == nil {
 		return 0, nil

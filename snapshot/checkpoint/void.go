@@ -7,15 +7,15 @@ import (
 	"vmctl/snapshot/replica"
 )
 
-// voiding asks the goroutine that takes checkpoints to void them.
+// invalidateRequest asks the checkpoint loop to invalidate the replica's checkpoints.
 type voiding struct {
 	ctx    context.Context
 	reason string
 	done   chan error // capacity 1
 }
 
-// Void tells the replica that the guest was ended on purpose, between two
-// checkpoints: the one under way is sent first. It needs a link.
+// Invalidate tells the replica that the guest was stopped deliberately and must not be resumed. A
+// checkpoint in progress is sent first. Invalidate fails if there is no link.
 func (p *Protector) Void(ctx context.Context, reason string) error {
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()
@@ -36,7 +36,8 @@ func (p *Protector) Void(ctx context.Context, reason string) error {
 	}
 }
 
-// looping says that checkpoints are taken, until what it returns is called.
+// markLoopRunning records that the checkpoint loop is running, until the returned function is
+// called.
 func (p *Protector) looping() (end func()) {
 	loop := make(chan struct{})
 	set := func(now chan struct{}) {

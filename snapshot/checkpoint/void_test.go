@@ -15,8 +15,8 @@ import (
 
 var voidRandom = seedtest.New()
 
-// TestVoidBesideACheckpoint: a guest that shuts itself down while a checkpoint of it is
-// being sent is never resumed from one.
+// TestInvalidateDuringCheckpoint checks that invalidation succeeds when the guest shuts down while
+// a checkpoint is being sent, so that the guest is never resumed from that checkpoint.
 func TestVoidBesideACheckpoint(t *testing.T) {
 	const size = 4 << 20
 	for n := range 4 {

@@ -9,10 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// processorTime is what a QEMU has taken of the processors for its guest; less than 0: it is not known.
-// Its first thread is left out: that clears up after each checkpoint, for as long as a quiet guest works.
+// guestCPUTime returns the CPU time that a QEMU process has spent on its guest, or a negative value
+// if that is unknown. It excludes the main thread, whose cleanup after each checkpoint takes as
+// much CPU time as a nearly idle guest does.
 func processorTime(pid int) time.Duration {
-	const scheduled = 2 // of the clocks that a process has
+	const scheduled = 2 // CPUCLOCK_SCHED
 	var t unix.Timespec
 	if err := unix.ClockGettime(int32(^pid<<3|scheduled), &t); err != nil {
 		return -1
@@ -20,7 +21,8 @@ func processorTime(pid int) time.Duration {
 	return max(time.Duration(t.Nano())-firstThreadTime(pid), 0)
 }
 
-// firstThreadTime is 0 where the kernel does not say it.
+// mainThreadCPUTime returns the CPU time of a process's main thread, or 0 if the kernel does not
+// report it.
 func firstThreadTime(pid int) time.Duration {
 	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/schedstat")
 	ran, _, _ := strings.Cut(string(stat), " ")
@@ -28,16 +30,17 @@ func firstThreadTime(pid int) time.Duration {
 	return time.Duration(ns)
 }
 
-// work is what a guest does between two pauses.
+// cpuUsage measures a guest's CPU usage between two pauses.
 type work struct {
-	runs   time.Time     // since when it does, after the last one
-	before time.Duration // that QEMU had taken of the processors by then
+	runs   time.Time     // end of the last pause
+	before time.Duration // guest CPU time at resumedAt
 }
 
-// goOn notes that the guest runs from now on.
+// markResumed records that the guest has just resumed.
 func (w *work) goOn(pid int) { w.runs, w.before = time.Now(), processorTime(pid) }
 
-// part is the part of its time that it has worked since; 1 if it is not known.
+// utilization returns the guest's CPU time since it resumed, as a fraction of the elapsed time. It
+// returns 1 if that is unknown.
 func (w *work) part(pid int) float64 {
 	now, ran := processorTime(pid), time.Since(w.runs)
 	if w.runs.IsZero() || now < 0 || w.before < 0 || ran <= 0 {

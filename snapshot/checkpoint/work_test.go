@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// TestFirstThreadIsNoWork: a process that has no other has done nothing for a guest.
+// TestMainThreadIsNotGuestCPUTime checks that a single-threaded process has no guest CPU time.
 func TestFirstThreadIsNoWork(t *testing.T) {
 	if _, err := os.Stat("/proc/self/schedstat"); err != nil {
 		t.Fatal("not with this kernel:", err)
@@ -21,7 +21,7 @@ func TestFirstThreadIsNoWork(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = shell.Wait() }()
-	_, _ = io.ReadAll(out) // it has ended, and its times stay until it is waited for
+	_, _ = io.ReadAll(out) // the process has exited, but its CPU times remain until Wait
 	first, others := firstThreadTime(shell.Process.Pid), processorTime(shell.Process.Pid)
 	if first <= 0 || others < 0 || others > first/2 {
 		t.Errorf("its first thread took %v, and the others %v", first, others)

@@ -8,16 +8,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// QEMU's `stop` syncs the guest's disks, so their dirty page cache would count as pause.
+// QEMU's "stop" command syncs the guest's disks, so any dirty page cache lengthens the pause.
 
 const (
-	// longPass is a time in which a guest can dirty enough page cache to lengthen a pause.
+	// longPass is the time in which a guest can dirty enough page cache to lengthen a pause.
 	longPass = 20 * time.Millisecond
-	// writeBehindBound is how long a checkpoint waits for a slow disk before it tries the pause.
+	// writeBehindTimeout is how long a checkpoint waits for a slow disk before it pauses the guest
+	// anyway.
 	writeBehindBound = 5 * time.Second
 )
 
-// writeBehind writes that page cache out while the guest still runs.
+// writeBehind writes back the dirty page cache of the guest's disks while the guest is still
+// running.
 func (p *Protector) writeBehind(ctx context.Context) {
 	if p.config.DiskFiles == nil || !p.writing.CompareAndSwap(false, true) {
 		return
@@ -44,7 +46,8 @@ func (p *Protector) writeBehind(ctx context.Context) {
 	}
 }
 
-// writeOut costs nothing for a clean file. It ignores errors: QEMU's own sync still gets them.
+// writeBackFile writes back a file's dirty page cache, which costs nothing for a clean file. It
+// ignores errors, because QEMU's own sync still reports them.
 func writeOut(path string) {
 	file, err := os.Open(path)
 	if err != nil {

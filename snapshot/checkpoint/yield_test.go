@@ -8,7 +8,7 @@ import (
 func TestHeavyGuestGivesWayOnlyToOthers(t *testing.T) {
 	turns, now, budget := NewTurns(), time.Now(), Budget{Latency: 25 * time.Millisecond}
 	var wild rhythm
-	turns.yields(&wild, true, now) // it was light itself a moment ago
+	turns.yields(&wild, true, now) // the guest itself was light a moment ago
 	for range 5 {
 		wild.add(Report{Pause: 10 * time.Millisecond, Sent: 10 * time.Millisecond, Memory: 8 << 20})
 	}

@@ -11,22 +11,25 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// A delta is written over the RAM of the checkpoint before. What it overwrites
-// is kept as a delta of its own, which leads back: with the record of the
-// checkpoint before, and the disks' mark of it, that one can be resumed too. It
-// costs as much memory as the pages of the newest checkpoint. There is none from one whose output
-// leaves with its commit: it would take back writes that the world has heard of, which a boot keeps.
+// A delta overwrites the RAM of the previous checkpoint. The overwritten pages are saved as a
+// reverse delta. Together with the previous checkpoint's record and disk marker, the reverse delta
+// makes that checkpoint resumable too. It uses as much memory as the pages of the newest
+// checkpoint.
+//
+// No reverse delta is saved for a checkpoint whose commit releases buffered output. Reverting would
+// undo writes that clients have already seen acknowledged, whereas a boot preserves them.
 
-// maxBefore is the part of a guest's RAM that the way back may take: one that is
-// longer is not kept, and neither is one over a full image.
+// reverseDeltaDivisor limits a reverse delta to 1/8 of guest RAM. The previous checkpoint is not
+// retained after a larger delta or after a full image.
 const maxBefore = 8
 
-// errNoBefore says why there is no way back.
+// errReverseDeltaTooLarge means that a reverse delta would exceed the size limit.
 var errNoBefore = errors.New("too many pages changed")
 
-// keepBefore writes the way back from a staged checkpoint to the committed one.
-// The RAM must still be the latter's: the caller holds the commit lock and has
-// not reached the commit point. nil if there is none to keep.
+// savePrevious writes the reverse delta from a staged checkpoint to the committed checkpoint. It
+// returns the entry for record.Before, or nil if the previous checkpoint is not retained. The RAM
+// must still be that of the committed checkpoint: the caller holds the commit lock and has not
+// reached the commit point.
 func (r *Replica) keepBefore(s *staged) *commit {
 	c := r.rec.Commit
 	if s.delta == nil || c == nil || s.begin.Awaited {
@@ -60,7 +63,7 @@ func (r *Replica) writeBefore(s *staged, b *commit) (err error) {
 	return errors.Join(err, file.Close())
 }
 
-// dropBefore removes the way back from a checkpoint, which nothing names any more.
+// removeReverseDelta removes the reverse delta of a record that is no longer needed.
 func (r *Replica) dropBefore(old *record) {
 	if old.Before == nil {
 		return
@@ -70,9 +73,9 @@ func (r *Replica) dropBefore(old *record) {
 	}
 }
 
-// StepBack makes the checkpoint before the last one the replica's, for one that
-// was taken over and could not be loaded; TakeOver gives it then. There is no way
-// forth. ErrNoCheckpoint if there is none before; then nothing was changed.
+// RevertToPrevious makes the previous checkpoint current, so that the next Promote returns it. Use
+// it when the checkpoint that Promote returned cannot be loaded. The revert cannot be undone. If
+// there is no previous checkpoint, RevertToPrevious returns ErrNoCheckpoint and changes nothing.
 func (r *Replica) StepBack(ctx context.Context) error {
 	if err := r.acquire(ctx); err != nil {
 		return fmt.Errorf("go back to the checkpoint before of %s: %w", r.cfg.Name, err)
@@ -127,7 +130,7 @@ func (r *Replica) checkBefore(b *commit) error {
 	return checkDelta(file, b)
 }
 
-// addRun notes what a delta overwrites.
+// addRun records a run of pages that the delta overwrites.
 func (s *staged) addRun(run memory.Run) {
 	if n := len(s.runs); n > 0 && s.runs[n-1].First+s.runs[n-1].Count == run.First {
 		s.runs[n-1].Count += run.Count
@@ -136,7 +139,8 @@ func (s *staged) addRun(run memory.Run) {
 	s.runs = append(s.runs, run)
 }
 
-// sortRuns makes them rise without overlap: each pass of a draft starts at the first page again.
+// sortRuns sorts the runs and merges overlaps, which occur because each pre-copy pass starts again
+// at the first page.
 func (s *staged) sortRuns() {
 	slices.SortFunc(s.runs, func(a, b memory.Run) int { return cmp.Compare(a.First, b.First) })
 	merged := s.runs[:0]
@@ -150,7 +154,7 @@ func (s *staged) sortRuns() {
 	s.runs = merged
 }
 
-// earliest is the oldest checkpoint that disks must be able to go back to.
+// oldestSequence returns the oldest checkpoint that the disks must be able to roll back to.
 func (r *record) earliest() uint64 {
 	if r.Before != nil {
 		return r.Before.Begin.Sequence
@@ -158,7 +162,7 @@ func (r *record) earliest() uint64 {
 	return r.Commit.Begin.Sequence
 }
 
-// ramFiles are the files of the record in the RAM directory.
+// ramFiles returns the names of the record's files in the RAM directory.
 func (r *record) ramFiles() []string {
 	var names []string
 	for _, c := range []*commit{r.Commit, r.Before} {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// taken is a replica with a story, taken over at checkpoint 5.
+// promotedReplica runs the standard scenario and returns the replica, promoted at checkpoint 5.
 func taken(t *testing.T, cfg Config) (*Replica, *source) {
 	t.Helper()
 	src := newSource(t, 4, 3, cfg.Disks.(testDisks))
@@ -20,8 +20,8 @@ func taken(t *testing.T, cfg Config) (*Replica, *source) {
 	return r, src
 }
 
-// A checkpoint that cannot be loaded is left for the one before it, whole: RAM,
-// device state and disks. Then there is none before.
+// TestRevertToPrevious checks that a revert restores the RAM, device state and disks of the
+// previous checkpoint, and that a second revert fails.
 func TestStepBack(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	r, src := taken(t, cfg)
@@ -48,7 +48,8 @@ func TestStepBack(t *testing.T) {
 	}
 }
 
-// What is no way back changes nothing.
+// TestFailedRevertChangesNothing checks that a revert without a usable reverse delta, or without a
+// promotion, leaves the last checkpoint intact.
 func TestNoStepBack(t *testing.T) {
 	undo := func(r *Replica) string { return r.ramPath(r.rec.Before.Delta) }
 	for name, spoil := range map[string]func(*testing.T, Config, *Replica) *Replica{
@@ -93,8 +94,8 @@ func TestNoStepBack(t *testing.T) {
 	}
 }
 
-// A full image, and a delta of much of the RAM, have no way back: it would cost
-// as much memory again.
+// TestReverseDeltaIsBounded checks that a full image and a large delta get no reverse delta, which
+// would double their memory use.
 func TestWayBackIsBounded(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src := newSource(t, 4, 3, cfg.Disks.(testDisks))
@@ -118,7 +119,8 @@ func TestWayBackIsBounded(t *testing.T) {
 	}
 }
 
-// A step back that a crash cuts off has been done or not.
+// TestRevertCrashesAtEveryChange checks that a revert is atomic across a crash at any file
+// operation.
 func TestStepBackCrashesAtEveryChange(t *testing.T) {
 	done := false
 	for at := 1; !done; at++ {

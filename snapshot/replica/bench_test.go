@@ -11,13 +11,13 @@ import (
 )
 
 func BenchmarkCheckpoint(b *testing.B) {
-	for _, changed := range []int{0, 655, 3276} { // of 256 MiB: 0, 1 and 5 %
+	for _, changed := range []int{0, 655, 3276} { // 0, 1 and 5 % of 256 MiB
 		b.Run(fmt.Sprintf("256MiB/pages=%d", changed), func(b *testing.B) { benchmarkCheckpoint(b, changed) })
 	}
 }
 
-// benchmarkCheckpoint measures a checkpoint from the first frame to the Ack,
-// over an in-memory link; the scan, which is the pause, is left out.
+// benchmarkCheckpoint measures a checkpoint from the first frame to the Ack over an in-memory link.
+// It excludes the memory scan, which happens during the pause.
 func benchmarkCheckpoint(b *testing.B, changed int) {
 	const size = 256 << 20
 	fd, err := unix.MemfdCreate("ram", 0)

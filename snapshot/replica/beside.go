@@ -2,22 +2,25 @@ package replica
 
 import "errors"
 
-// A commit costs several syncs of a disk, and a guest's packets may wait for it. Its memory
-// does not outlive a boot of this host, and without that nobody resumes the checkpoint: so the
-// record may stand beside the memory, where nothing has to be synced. Before the first such
-// commit the durable record says so, and takes the memory for gone by itself: one that is
-// found without the other is no checkpoint. Whatever has to outlive a boot (an epoch, a void, a
-// rollback, a full image) is written to the durable record, which holds alone from then on.
+// A durable commit costs several disk syncs, and the guest's buffered packets may be waiting for
+// it. But a checkpoint cannot be resumed without its memory, which does not survive a host reboot.
+// The record can therefore be volatile too: it is stored on tmpfs with the memory, where no sync is
+// needed.
+//
+// Before the first volatile commit, the durable record is changed to point to the volatile record
+// and to treat the memory as lost. Neither record alone is a resumable checkpoint. Anything that
+// must survive a reboot (an epoch, an invalidation, a rollback, a full image) is written to the
+// durable record, which is then authoritative again.
 
 func (r *Replica) besidePath() string { return r.ramPath(r.fileName(Begin{}, "record")) }
 
-// mayBeBeside tells whether a staged checkpoint is committed so. The caller holds the commit
-// lock.
+// canCommitVolatile reports whether a staged checkpoint can be committed with a volatile record.
+// The caller holds the commit lock.
 func (r *Replica) mayBeBeside(s *staged) bool {
 	return s.begin.Awaited && s.delta != nil && s.begin.Epoch == r.rec.Floor && r.rec.Rolling == 0
 }
 
-// writeRecord makes next the durable record, which holds alone.
+// writeRecord writes next as the durable record, which supersedes any volatile record.
 func (r *Replica) writeRecord(next *record) error {
 	err := r.files.writeRecord(r.cfg.Dir, next)
 	if err == nil {
@@ -26,8 +29,7 @@ func (r *Replica) writeRecord(next *record) error {
 	return err
 }
 
-// writeBeside makes next the record that stands beside the memory. A failure leaves the old
-// one.
+// writeVolatile writes next as the volatile record. A failure leaves the old record in effect.
 func (r *Replica) writeBeside(next *record) error {
 	if !r.beside {
 		if err := r.goBeside(); err != nil {
@@ -45,7 +47,8 @@ func (r *Replica) placeBeside(rec *record) error {
 	return r.files.place(r.besidePath(), data, nil)
 }
 
-// goBeside has what holds stand beside the memory from here on.
+// switchToVolatile copies the current record to tmpfs and makes the durable record point to the
+// copy.
 func (r *Replica) goBeside() error {
 	if err := r.placeBeside(r.rec); err != nil {
 		return err
@@ -60,8 +63,8 @@ func (r *Replica) goBeside() error {
 	return nil
 }
 
-// readBeside gives the record that a durable one leads to; that one, which has no memory, if
-// there is none of this boot.
+// readVolatile returns the volatile record that a durable record points to. If there is no volatile
+// record from this boot, readVolatile returns the durable record, which has no memory.
 func (r *Replica) readBeside(durable *record) *record {
 	durable.Beside = false
 	rec, err := readRecordFile(r.besidePath())

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestAwaited: a checkpoint that somebody waits for costs no sync, outlives this process and
-// not a boot of the host, and the version before takes its memory for gone.
+// TestVolatileCommit checks that an awaited checkpoint needs no sync and survives a process restart
+// but not a host reboot, and that an older release treats its memory as lost.
 func TestAwaited(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src, changes := newSource(t, 1, 3, cfg.Disks.(testDisks)), &reaper{}
@@ -16,8 +16,8 @@ func TestAwaited(t *testing.T) {
 	r := mustOpen(t, withReaper(cfg, changes))
 	src.attach(r)
 	src.mustCheckpoint()
-	src.mustCheckpoint() // the durable record says where the others are
-	mustStatus(t, r)     // waits for the end of the commit
+	src.mustCheckpoint() // makes the durable record point to the volatile record
+	mustStatus(t, r)     // waits for the commit to finish
 	begun := len(changes.trace)
 	for range 3 {
 		src.mustCheckpoint()
@@ -43,8 +43,8 @@ func TestAwaited(t *testing.T) {
 	}
 }
 
-// TestAwaitedAndFenced: what an older owner sends behind a takeover is refused, also after this
-// process was started anew.
+// TestFenceAfterVolatileCommit checks that a fenced owner is refused after volatile commits, even
+// after a process restart.
 func TestAwaitedAndFenced(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src := newSource(t, 1, 3, cfg.Disks.(testDisks))
@@ -76,7 +76,8 @@ func TestAwaitedAndFenced(t *testing.T) {
 	}
 }
 
-// TestAwaitedIsNotTakenBack: the checkpoint before lacks writes that the world has heard of.
+// TestAwaitedCheckpointCannotBeReverted checks that an awaited checkpoint has no reverse delta. The
+// previous checkpoint lacks writes that clients have seen acknowledged.
 func TestAwaitedIsNotTakenBack(t *testing.T) {
 	for _, awaited := range []bool{false, true} {
 		cfg := peerIn(t, t.TempDir())

@@ -10,13 +10,14 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// before orders checkpoints: by epoch, then by sequence.
+// isBefore reports whether b precedes (epoch, sequence). Checkpoints are ordered by epoch, then by
+// sequence.
 func (b Begin) before(epoch, sequence uint64) bool {
 	return b.Epoch < epoch || (b.Epoch == epoch && b.Sequence < sequence)
 }
 
-// admit tells whether a checkpoint may be begun or committed now. The caller
-// holds the commit lock.
+// admit returns an error if the checkpoint cannot be started or committed now. The caller holds the
+// commit lock.
 func (r *Replica) admit(b Begin) error {
 	c, v := r.rec.Commit, r.rec.Void
 	switch {
@@ -50,7 +51,8 @@ func (r *Replica) admit(b Begin) error {
 	return nil
 }
 
-// note admits a checkpoint that is begun, once. The caller holds the commit lock.
+// admitNew admits a checkpoint and records that it has started, so that its sequence number cannot
+// be used again. The caller holds the commit lock.
 func (r *Replica) note(b Begin) error {
 	if err := r.admit(b); err != nil {
 		return err
@@ -62,7 +64,7 @@ func (r *Replica) note(b Begin) error {
 	return nil
 }
 
-// stage starts a checkpoint.
+// stage admits a checkpoint and creates its staging files.
 func (r *Replica) stage(ctx context.Context, b Begin) (*staged, error) {
 	if err := r.acquire(ctx); err != nil {
 		return nil, err
@@ -102,10 +104,9 @@ func (r *Replica) stage(ctx context.Context, b Begin) (*staged, error) {
 	return s, nil
 }
 
-// foldAbandoned bounds the disks' undo logs when checkpoint after checkpoint is
-// begun and none committed: the marks of those between the committed one and b
-// lead nowhere, for only b may be committed now. The caller holds the commit
-// lock.
+// mergeAbandonedMarkers limits the growth of the undo logs when checkpoints keep being started but
+// not committed. Only b can be committed now, so the markers between the committed checkpoint and b
+// are useless. The caller holds the commit lock.
 func (r *Replica) foldAbandoned(b Begin) {
 	c := r.rec.Commit
 	if c == nil || c.Begin.Epoch != b.Epoch {
@@ -116,13 +117,13 @@ func (r *Replica) foldAbandoned(b Begin) {
 	}
 }
 
-// stillGood tells whether a staged checkpoint may be committed now. The caller
+// checkCommittable returns an error if a staged checkpoint cannot be committed now. The caller
 // holds the commit lock.
 func (r *Replica) stillGood(s *staged) error {
 	if err := r.admit(s.begin); err != nil {
 		return err
 	}
-	if later := r.seen; s.begin.before(later.Epoch, later.Sequence) { // its mark may have been folded away
+	if later := r.seen; s.begin.before(later.Epoch, later.Sequence) { // the marker of s may have been merged away
 		return fmt.Errorf("checkpoint %d/%d, %d/%d was begun since: %w", s.begin.Epoch, s.begin.Sequence, later.Epoch, later.Sequence, errUsed)
 	}
 	if s.loads != r.loads {
@@ -131,7 +132,8 @@ func (r *Replica) stillGood(s *staged) error {
 	return nil
 }
 
-// mayCommit is stillGood for a caller without the lock: a forecast.
+// precheckCommit runs checkCommittable for a caller that does not hold the lock. The result may be
+// stale by the time of the commit.
 func (r *Replica) mayCommit(ctx context.Context, s *staged) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
@@ -140,13 +142,14 @@ func (r *Replica) mayCommit(ctx context.Context, s *staged) error {
 	return r.stillGood(s)
 }
 
-// commit makes a staged checkpoint the replica's. committed is called once it is, where
-// somebody waits for that: what follows takes time, and a crash in it does no harm.
+// commit makes a staged checkpoint the current checkpoint. For a volatile commit, which output is
+// waiting for, it calls committed right after the commit point. The remaining steps take time, and
+// a crash during them is harmless.
 func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed func()) error {
 	if err := s.verify(end); err != nil {
 		return err
 	}
-	if err := r.mayCommit(ctx, s); err != nil { // do not wait for what cannot be
+	if err := r.mayCommit(ctx, s); err != nil { // do not wait for the marker of a doomed checkpoint
 		return err
 	}
 	wait, cancel := context.WithTimeout(ctx, r.cfg.MarkTimeout)
@@ -162,7 +165,7 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed fun
 		return err
 	}
 	beside := r.mayBeBeside(s)
-	if !beside { // under the lock: TakeOver closes the disks under it
+	if !beside { // sync under the lock, because a promotion closes the disks under it
 		if err := r.cfg.Disks.Sync(); err != nil {
 			return fmt.Errorf("flush disks before the commit: %w", err)
 		}
@@ -204,8 +207,8 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed fun
 	return nil
 }
 
-// settle does what follows the commit point: RAM becomes the checkpoint's, and
-// what only the one before needed goes.
+// finishCommit performs the steps after the commit point. It updates the RAM image and removes what
+// only the previous checkpoint needed.
 func (r *Replica) settle(s *staged, old *record) error {
 	if s.delta != nil {
 		r.looks.note(s.runs)
@@ -217,7 +220,7 @@ func (r *Replica) settle(s *staged, old *record) error {
 		}
 	} else {
 		r.looks.forget()
-		// Also the file that an image was expected in, if this one came into another.
+		// This also removes a prepared RAM file that the image did not use.
 		if err := r.removeFiles(append(r.rec.ramFiles(), filepath.Base(r.besidePath()))...); err != nil {
 			return fmt.Errorf("remove RAM of the checkpoint before: %w", err)
 		}
@@ -225,7 +228,7 @@ func (r *Replica) settle(s *staged, old *record) error {
 	r.memory = true
 	r.dropBefore(old)
 	if err := r.cfg.Disks.Drop(r.rec.earliest()); err != nil {
-		// The undo log is longer than it has to be; the next commit tries again.
+		// The undo log is merely longer than necessary, and the next commit tries again.
 		r.cfg.Log.Warn("cannot shorten the disks' undo log", "guest", r.cfg.Name, "error", err)
 	}
 	return nil

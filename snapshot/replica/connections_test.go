@@ -2,8 +2,8 @@ package replica
 
 import "testing"
 
-// Whoever takes a guest over hears of the connections that it had at the checkpoint, and
-// of those that its owner told of since. A peer of the version before is told nothing.
+// TestConnections checks that Promote returns the connections that were open at the checkpoint and
+// those reported separately, and that nothing is sent to an older peer.
 func TestConnections(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))
@@ -21,7 +21,7 @@ func TestConnections(t *testing.T) {
 	}
 	tell(true, "since")
 	tell(false, "nothing")
-	out := src.pause() // its acknowledgement comes when what was told is read
+	out := src.pause() // the Ack proves that the earlier messages were read
 	out.Connections, out.Held = []byte("then "), true
 	if _, err := src.sender.Send(t.Context(), out); err != nil {
 		t.Fatal(err)

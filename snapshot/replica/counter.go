@@ -13,24 +13,24 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Counter gives out the sequences of a guest's checkpoints on the owner. They
-// rise over crashes and epochs: it makes a block of numbers durable before it
-// gives out the first, so a crash skips some and repeats none.
+// Counter issues the sequence numbers of a guest's checkpoints on the owner. The numbers increase
+// across crashes and epochs. Counter durably reserves a block of numbers before it issues the
+// first, so a crash skips numbers but never repeats them.
 type Counter struct {
 	dir, path string
 	files     files
 
 	mu       sync.Mutex
-	last     uint64 // given out
-	reserved uint64 // durable: numbers up to here may have been given out
+	last     uint64 // last number issued
+	reserved uint64 // durable limit; numbers up to here may have been issued
 }
 
-// counterBlock is how many numbers a durable write is good for.
+// counterBlock is how many numbers one durable write reserves.
 const counterBlock = 4096
 
 const counterMagic = "vmctl sequence 1"
 
-// OpenCounter opens or starts the counter in the file path.
+// OpenCounter opens the counter stored at path. A missing file starts a new counter.
 func OpenCounter(path string) (*Counter, error) {
 	c := &Counter{dir: filepath.Dir(path), path: path}
 	data, err := os.ReadFile(path)
@@ -50,8 +50,8 @@ func OpenCounter(path string) (*Counter, error) {
 	return c, nil
 }
 
-// Next gives a number that is higher than above and than every one before. It
-// writes to the disk once in 4096 calls; call it before the pause.
+// Next returns a number greater than above and than all earlier numbers. One call in 4096 writes to
+// disk, so call Next before pausing the guest.
 func (c *Counter) Next(above uint64) (uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

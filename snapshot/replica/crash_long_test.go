@@ -15,15 +15,14 @@ import (
 	"testing"
 )
 
-// However far a crash lets it come, the replica is the last acknowledged
-// checkpoint or the one after it, and whole. A second crash, anywhere in the
-// recovery from the first, changes nothing about that. The race detector sees one
-// in five of them; make sim-long crashes at all.
+// TestCrashAtEveryChange checks that a crash at any file operation leaves the last acknowledged
+// checkpoint or its successor intact, even with a second crash during recovery. Under the race
+// detector it tests every fifth point; "make sim-long" tests all points.
 func TestCrashAtEveryChange(t *testing.T) {
 	crashAtEveryChange(t, false)
 }
 
-// The same where the record of a checkpoint stands beside the memory.
+// TestCrashAtEveryChangeAwaited is TestCrashAtEveryChange with volatile commits.
 func TestCrashAtEveryChangeAwaited(t *testing.T) {
 	crashAtEveryChange(t, true)
 }
@@ -49,7 +48,7 @@ func crashAtEveryChange(t *testing.T, awaited bool) {
 	}
 }
 
-// crashTwice tells whether the second crash came within the recovery.
+// crashTwice reports whether the second crash occurred during the recovery.
 func crashTwice(t *testing.T, awaited bool, first, second *reaper) bool {
 	cfg := peerIn(t, t.TempDir())
 	src, acked := newSource(t, 1, 3, cfg.Disks.(testDisks)), uint64(0)
@@ -66,10 +65,10 @@ func crashTwice(t *testing.T, awaited bool, first, second *reaper) bool {
 	return second.n >= second.at && first.at%7 == 0
 }
 
-// The same with a process that is really killed.
+// TestKilledAtEveryChange is like TestCrashAtEveryChange, but kills a real process.
 func TestKilledAtEveryChange(t *testing.T) {
 	trace := countChanges(t)
-	// The instants are the same in every process: the guest is driven by a seed.
+	// The simulated guest is seeded, so its memory at each checkpoint is the same in every process.
 	reference := peerIn(t, t.TempDir())
 	src := newSource(t, 1, 3, reference.Disks.(testDisks))
 	story(t, reference, src, func(uint64) {})
@@ -90,8 +89,8 @@ func TestKilledAtEveryChange(t *testing.T) {
 	}
 }
 
-// TakeOver can be repeated after a crash anywhere in it, and old frames are
-// refused whatever became of it.
+// TestPromoteCrashesAtEveryChange checks that Promote can be retried after a crash at any point,
+// and that the old owner is refused in every case.
 func TestTakeOverCrashesAtEveryChange(t *testing.T) {
 	for at, more := 1, true; more; at++ {
 		if !t.Run(fmt.Sprint(at), func(t *testing.T) { more = takeOverTwice(t, at) }) {
@@ -100,7 +99,7 @@ func TestTakeOverCrashesAtEveryChange(t *testing.T) {
 	}
 }
 
-// takeOverTwice tells whether the crash came within the takeover.
+// promoteTwice reports whether the crash occurred during the promotion.
 func takeOverTwice(t *testing.T, at int) bool {
 	cfg := peerIn(t, t.TempDir())
 	src := newSource(t, 2, 3, cfg.Disks.(testDisks))
@@ -115,7 +114,7 @@ func takeOverTwice(t *testing.T, at int) bool {
 	if r.Close() != nil || fenced != 7 {
 		t.Fatalf("crash at %d: floor %d", at, fenced)
 	}
-	if err == nil { // what is left to crash is cleaning up
+	if err == nil { // only the cleanup could still crash
 		if disk, err := os.ReadFile(c.DiskPaths[0]); err != nil || string(disk) != "disk of 5" {
 			t.Fatalf("crash at %d: disk is %q, %v", at, disk, err)
 		}

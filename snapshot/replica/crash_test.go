@@ -15,15 +15,15 @@ import (
 
 var errDead = errors.New("the process has died")
 
-// reaper ends the world at the change with number at: with it, every later
-// change fails, as for a process that is gone.
+// crashInjector simulates a crash at file operation number at. That operation and all later
+// operations fail, as if the process had died.
 type reaper struct {
 	mu    sync.Mutex
 	at    int
 	torn  bool
 	n     int
 	trace []string
-	kill  bool // really
+	kill  bool // send a real SIGKILL
 }
 
 func (r *reaper) before(change, path string) error {
@@ -42,9 +42,8 @@ func (r *reaper) before(change, path string) error {
 	return errDead
 }
 
-// story is a replica's life: a full image, two deltas, a restarted agent's
-// full image, a delta. It goes on until something fails and tells each
-// acknowledged sequence.
+// runScenario sends a full image, two deltas, a full image from a restarted agent, and a delta. It
+// stops at the first failure, and calls acked with each acknowledged sequence.
 func story(t testing.TB, cfg Config, src *source, acked func(uint64)) {
 	r, err := Open(context.Background(), cfg)
 	if err != nil {
@@ -71,7 +70,7 @@ func story(t testing.TB, cfg Config, src *source, acked func(uint64)) {
 	}
 }
 
-// withReaper puts a reaper before all changes of a replica and its disks.
+// withCrashInjector installs r for all file operations of a replica and its disks.
 func withReaper(cfg Config, r *reaper) Config {
 	cfg.before = r.before
 	disks := cfg.Disks.(testDisks)
@@ -98,7 +97,7 @@ func countChangesOf(t *testing.T, awaited bool) []string {
 	return count.trace
 }
 
-// TestChildOfKilled is the process that TestKilledAtEveryChange starts.
+// TestChildOfKilled is the child process of TestKilledAtEveryChange.
 func TestChildOfKilled(t *testing.T) {
 	dir := os.Getenv("VMCTL_TEST_CHILD")
 	if dir == "" {
@@ -116,7 +115,7 @@ func TestChildOfKilled(t *testing.T) {
 	})
 }
 
-// A commit's changes come in the one order that is safe.
+// TestOrderOfACommit checks that a commit performs its file operations in the only safe order.
 func TestOrderOfACommit(t *testing.T) {
 	trace := strings.Join(countChanges(t), "\n")
 	name := func(n int, suffix string) string { return fmt.Sprintf("%s-%016x-%016x.%s", guestName, 3, n, suffix) }

@@ -1,40 +1,46 @@
-// Package replica keeps the peer's copy of one guest: its disks, its RAM and
-// the last device state, as checkpoint (epoch, sequence). It has both ends: a
-// Sender on the owner, a Replica that receives, commits and takes over.
+// Package replica transfers a guest's checkpoints to the peer and commits them there atomically. A
+// checkpoint consists of RAM, device state and a disk marker, and is identified by (epoch,
+// sequence). A [Sender] runs on the owner. A [Replica] runs on the peer, where it receives and
+// commits checkpoints and can be promoted.
 //
-// It must not know QEMU, who may own a guest, or how disks are replicated: it
-// sees disks through the Disks interface and links through Stream.
+// The package must not know about QEMU, who may own a guest, or how disks are replicated. It
+// reaches the disks through [Disks] and the network through [Stream].
 //
-// The senders of a node share the way to the peer (Share): full images hold back
-// for deltas. Whether pages are compressed is measured on the stream.
+// A checkpoint is either a full image of RAM or a delta. The senders of a node share the link
+// through a [LinkShare], which gives deltas priority over full images. Each sender measures its
+// stream to decide whether to compress pages.
 //
-// A checkpoint is staged whole in the RAM directory (tmpfs) and verified. Then
-// the disks' mark is awaited, the disks are flushed, and a record is renamed
-// into place: the commit point. Only after it the RAM image changes. What a
-// crash leaves is checkpoint N or N-1, never a mixture:
-//   - before the rename: the staged files are discarded by the next Open;
-//   - after it: Open applies the staged delta again, from its beginning, before
-//     anything else; applying is idempotent. The staged file is removed only
-//     when every page is in place, so its absence means that it was applied;
-//   - a full image goes into a RAM file of its own, named in the record;
-//   - a draft is staged like its checkpoint, and is never committed by itself.
+// # Commit
 //
-// Other invariants:
-//   - frames of an epoch below the floor are refused, under the same lock as
-//     the commit; the floor is durable before TakeOver touches anything;
-//   - a sequence is used once in an epoch, also if its checkpoint failed;
-//   - a delta (base B, root R) is taken only by an image that started from the
-//     full image R of the same epoch and holds a checkpoint >= B: the sender
-//     puts every page changed since B into it, so a commit whose
-//     acknowledgement was lost does no harm;
-//   - RAM does not outlive a boot of the host: the record holds the boot id;
-//   - the way back from checkpoint N to N-1 (StepBack) is whole before the commit
-//     point of N, and made of the pages that N's delta overwrites; the disks
-//     keep both marks. It is taken as a commit is: by the record, then by pages;
-//   - the memory of a checkpoint that does not count may be given up for the image
-//     that follows it, which would have no room; the record stays, as after a boot;
-//   - no data of RAM files is ever fsynced, all of the durable record always is;
-//   - a delta that somebody waits for (Begin.Awaited) has its record beside the RAM, and is
-//     acknowledged before it is applied: both are lost together, or none. The durable record
-//     says so, and has no RAM by itself.
+// A checkpoint is first staged completely in the RAM directory (tmpfs) and verified. The replica
+// then waits for the disk marker, flushes the disks, and renames a new record into place. That
+// rename is the commit point, and the RAM image changes only after it. A crash leaves checkpoint N
+// or N-1, never a mixture:
+//   - After a crash before the rename, the next Open discards the staged files.
+//   - After a crash following the rename, Open first reapplies the staged delta from the start,
+//     which is idempotent. The staged file is removed only when every page is in place, so a
+//     missing file means that the delta was applied.
+//   - A full image is written to its own RAM file, which the record names.
+//   - Pre-copy data is staged as part of its checkpoint and is never committed alone.
+//
+// # Invariants
+//
+// The sender and the replica also maintain these rules:
+//   - Frames with an epoch below the floor are refused, under the commit lock. The floor is durable
+//     before Promote changes anything.
+//   - A sequence number is used only once per epoch, even if its checkpoint failed.
+//   - A delta with base B and root R is accepted only by an image that started from full image R of
+//     the same epoch and holds a checkpoint >= B. The delta contains every page changed since B, so
+//     a lost acknowledgement is harmless.
+//   - RAM does not survive a host reboot, so the record stores the boot ID.
+//   - The reverse delta from checkpoint N to N-1 (see RevertToPrevious) consists of the pages that
+//     N overwrites, and is complete before N's commit point. The disks keep both markers. A revert
+//     works like a commit: first the record, then the pages.
+//   - The memory of an outdated checkpoint may be discarded to make space for the next full image.
+//     The record remains, as it does after a reboot.
+//   - RAM files are never fsynced. The durable record always is.
+//   - A delta that buffered output waits for (Begin.Awaited) has its record on tmpfs with the RAM,
+//     and is acknowledged before it is applied. Record and RAM are lost together or not at all. The
+//     durable record points to that volatile record, and on its own describes a checkpoint without
+//     RAM.
 package replica

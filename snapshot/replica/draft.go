@@ -8,20 +8,21 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// A draft is pre-copy: pages of the running guest, sent whenever the owner's buffer is full. It is
-// of no instant, so it is never committed by itself. The next checkpoint on the same stream
-// continues in its file, and counts and checks the chunks of both. Of a page that comes twice the
-// last copy counts.
+// Pre-copy data ("draft" in the protocol) consists of pages of the running guest, sent whenever the
+// owner's buffer fills up. The pages are not from a single point in time, so they are never
+// committed alone. The next checkpoint on the same stream continues in the same staging file, and
+// its counts and checksum cover the chunks of both. If a page is sent twice, the last copy wins.
 
-// Reserve checks, before the first page of a full image is copied, that the peer has room for it.
-// outdated: see Outgoing.
+// Reserve checks that the peer has enough memory for a full image, before the first page is copied.
+// See Outgoing.Outdated for outdated.
 func (s *Sender) Reserve(ctx context.Context, outdated bool) (err error) {
 	if s.root != 0 || s.draft != nil || s.needs != 0 || s.stream == nil {
 		return nil
 	}
 	image := s.cfg.Copy.Image()
 	needs, err := image.Allocated()
-	// The exact figure costs a pass over the memory, so it is only for a peer with little room.
+	// The exact size costs a pass over guest memory, so it is computed only if the peer has little
+	// memory.
 	if err == nil && s.room > 0 && (needs > s.room || s.displaces && 2*needs > s.room) {
 		needs, err = image.NonZero(ctx)
 	}
@@ -32,7 +33,7 @@ func (s *Sender) Reserve(ctx context.Context, outdated bool) (err error) {
 		s.needs = needs
 		return nil
 	}
-	s.wantFull = false // a delta may fit once the guest is calmer
+	s.wantFull = false // a delta may fit once the guest is less busy
 	if s.replaces {
 		return fmt.Errorf("%w: a delta has outgrown the guest's memory, and the peer has %d of the %d MiB for a full image", errNoRoom, s.room>>20, needs>>20)
 	}
@@ -47,17 +48,17 @@ func (s *Sender) Reserve(ctx context.Context, outdated bool) (err error) {
 	return s.bounded(ctx, func() error { return s.offer(b) })
 }
 
-// Full says whether the next checkpoint is a full image.
+// IsNextFull reports whether the next checkpoint is a full image.
 func (s *Sender) Full() bool { return s.root == 0 }
 
-// CanFlush says whether the peer takes the buffer as a draft. 74ae0454 takes one only for a full
-// image, and only a little more than one pass of it.
+// CanFlush reports whether the peer accepts the buffer as pre-copy data. Release 74ae0454 accepts
+// pre-copy data only for a full image, and only slightly more than one pass of it.
 func (s *Sender) CanFlush() bool {
 	return s.stream != nil && (s.precopy || s.drafts && s.root == 0 && !s.overflows())
 }
 
-// PreferFull gives up a delta for a full image, if the peer takes a draft only of that, and says
-// whether it has.
+// FallBackToFull abandons a delta in favour of a full image if the peer accepts pre-copy data for
+// full images. It reports whether it did so.
 func (s *Sender) PreferFull() bool {
 	if !s.drafts || s.root == 0 {
 		return false
@@ -66,18 +67,20 @@ func (s *Sender) PreferFull() bool {
 	return true
 }
 
-// overflows says whether the draft would become larger than the guest's memory.
+// precopyExceedsRAM reports whether flushing the buffer would make the pre-copy data larger than
+// guest memory.
 func (s *Sender) overflows() bool {
 	return s.draft != nil && int64(s.draft.Pages)*memory.PageSize+s.cfg.Copy.Buffer().Used() > s.cfg.Copy.Image().Size()
 }
 
-// Flush sends the buffer as a part of the next checkpoint's draft. With the guest running,
-// out.Sequence is 0; in a pause it is the checkpoint's. After an error the stream is gone.
+// Flush sends the buffer as pre-copy data for the next checkpoint. out.Sequence is 0 while the
+// guest runs, and the checkpoint's sequence number during a pause. After an error the stream is
+// closed.
 func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
 	if !s.CanFlush() {
 		return fmt.Errorf("send the memory of the running guest: no stream takes it: %w", ErrLink)
 	}
-	if s.root != 0 && s.overflows() { // a full image takes less of the peer's memory from here on
+	if s.root != 0 && s.overflows() { // from here on, a full image needs less of the peer's memory
 		s.wantFull = true
 		s.restart()
 		return nil
@@ -115,14 +118,14 @@ func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
 	return nil
 }
 
-// resume keeps the time between two parts of a draft out of the link's measured speed.
+// excludeIdleTime keeps the time between two flushes out of the measured link speed.
 func (s *Sender) resume(flow *outflow) {
 	if !flow.rested.IsZero() {
 		s.pays.idle(time.Since(flow.rested))
 	}
 }
 
-// abandonDraft discards one that is open.
+// abandonPrecopy discards the pre-copy data of an open transfer, if there is any.
 func (in *receiver) abandonDraft() error {
 	if !in.drafted() {
 		return nil
@@ -131,7 +134,7 @@ func (in *receiver) abandonDraft() error {
 	return in.drop()
 }
 
-// goOn makes the draft that has come in the beginning of a checkpoint.
+// continueFromPrecopy makes the received pre-copy data the start of checkpoint b.
 func (in *receiver) goOn(ctx context.Context, b Begin) error {
 	if b.Base != in.begin.Base || b.Base != 0 && b.Root != in.begin.Root || b.Epoch != in.begin.Epoch || b.RAMSize != in.begin.RAMSize {
 		return fmt.Errorf("checkpoint %d/%d does not go on from draft %d/%d: %w", b.Epoch, b.Sequence, in.begin.Epoch, in.begin.Sequence, errProtocol)
@@ -145,7 +148,7 @@ func (in *receiver) goOn(ctx context.Context, b Begin) error {
 	return nil
 }
 
-// become admits the checkpoint that a draft is to be.
+// convertToCheckpoint admits checkpoint b and assigns the staged pre-copy data to it.
 func (s *staged) become(ctx context.Context, r *Replica, b Begin) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
@@ -155,7 +158,7 @@ func (s *staged) become(ctx context.Context, r *Replica, b Begin) error {
 		return err
 	}
 	admit := r.note
-	if b.Sequence == s.begin.Sequence { // the draft was begun in the checkpoint's own pause
+	if b.Sequence == s.begin.Sequence { // the transfer started during this checkpoint's own pause
 		admit = r.admit
 	}
 	if err := admit(b); err != nil {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// draft sends the memory block by block, while the guest writes all over it.
+// precopy sends the memory block by block while the guest keeps writing to it.
 func (s *source) draft() error {
 	s.scribble(4 * ramPages)
 	if err := s.sender.Reserve(s.t.Context(), true); err != nil {
@@ -24,7 +24,7 @@ func (s *source) draft() error {
 	return nil
 }
 
-// drafting is an owner whose draft has arrived.
+// startPrecopy returns an owner and a replica that has received the owner's pre-copy data.
 func drafting(t *testing.T, seed uint64) (Config, *source, *Replica, *link) {
 	t.Helper()
 	cfg := peerIn(t, t.TempDir())
@@ -36,7 +36,7 @@ func drafting(t *testing.T, seed uint64) (Config, *source, *Replica, *link) {
 	return cfg, src, r, l
 }
 
-// holds ends a replica, which must have checkpoint n exactly.
+// requireCheckpoint closes a replica and checks that it holds exactly checkpoint n.
 func holds(t *testing.T, cfg Config, src *source, r *Replica, n uint64) {
 	t.Helper()
 	if err := r.Close(); err != nil {
@@ -47,8 +47,8 @@ func holds(t *testing.T, cfg Config, src *source, r *Replica, n uint64) {
 	}
 }
 
-// TestDraft: the checkpoint after a draft is exact, also where pages have become zero, and carries
-// only what has changed. Pauses that came to nothing in between do no harm.
+// TestPrecopy checks that the checkpoint after a pre-copy is exact, including pages that became
+// zero, and carries only the changes. Abandoned pauses in between are harmless.
 func TestDraft(t *testing.T) {
 	for seed := range uint64(20) {
 		cfg, src, r, _ := drafting(t, seed)
@@ -74,8 +74,8 @@ func TestDraft(t *testing.T) {
 	}
 }
 
-// TestDraftThatIsCut: wherever the link ends, the replica has nothing or an exact checkpoint, and
-// the next link makes it complete.
+// TestPrecopyLinkCut checks that a link cut at any frame leaves either no checkpoint or an exact
+// checkpoint, and that the next link completes the replica.
 func TestDraftThatIsCut(t *testing.T) {
 	for cut, through := 0, false; !through; cut++ {
 		cfg := peerIn(t, t.TempDir())
@@ -102,8 +102,8 @@ func TestDraftThatIsCut(t *testing.T) {
 	}
 }
 
-// TestDraftIsNeverCommitted: not by a sender that ends it as a checkpoint, and not after the guest was
-// ended or taken over.
+// TestPrecopyIsNeverCommitted checks that pre-copy data is not committed by an End frame, after a
+// fence, or after an invalidation.
 func TestDraftIsNeverCommitted(t *testing.T) {
 	t.Run("ended", func(t *testing.T) {
 		cfg, src, r, l := drafting(t, 1)
@@ -130,13 +130,13 @@ func TestDraftIsNeverCommitted(t *testing.T) {
 		if err := src.sender.Void(t.Context(), "stopped"); err != nil {
 			t.Fatal(err)
 		}
-		n, _ := src.mustCheckpoint() // of all pages
+		n, _ := src.mustCheckpoint() // a full image
 		holds(t, cfg, src, r, n)
 	})
 }
 
-// A delta's draft changes nothing until its checkpoint commits, wherever the link is cut, and
-// the way back leads to the checkpoint before it although pages came twice.
+// TestPrecopyOfADelta checks that a delta's pre-copy data has no effect before the commit, wherever
+// the link is cut. It also checks that the reverse delta is correct when pages were sent twice.
 func TestDraftOfADelta(t *testing.T) {
 	for cut, through := 0, false; !through; cut++ {
 		cfg := peerIn(t, t.TempDir())
@@ -178,7 +178,8 @@ func TestDraftOfADelta(t *testing.T) {
 	}
 }
 
-// A draft that outgrows the guest's memory gives way to a full image, which is written in place.
+// TestEndlessPrecopy checks that pre-copy data larger than guest memory is replaced by a full
+// image, which is written in place.
 func TestEndlessDraft(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src, r := newSource(t, 1, 3, cfg.Disks.(testDisks)), mustOpen(t, cfg)
@@ -197,7 +198,8 @@ func TestEndlessDraft(t *testing.T) {
 	}
 }
 
-// A peer of 74ae0454 gets no draft that it would refuse.
+// TestPrecopyWithOlderPeer checks that a peer on release 74ae0454 receives no pre-copy data that it
+// would refuse.
 func TestDraftsForTheRelease(t *testing.T) {
 	cfg, src, r, _ := drafting(t, 1)
 	src.sender.precopy = false
@@ -219,8 +221,8 @@ func TestDraftsForTheRelease(t *testing.T) {
 	holds(t, cfg, src, r, n)
 }
 
-// A new agent sends only what differs from the replica, and nothing that the old agent has left on
-// its way can be committed behind its back.
+// TestNewAgentBuildsOnTheReplica checks that a new agent sends only the pages that differ from the
+// replica, and that a late checkpoint from the old agent is refused.
 func TestNewAgentBuildsOnTheReplica(t *testing.T) {
 	cfg, src, r, _ := drafting(t, 1)
 	src.mustCheckpoint()
@@ -242,7 +244,8 @@ func TestNewAgentBuildsOnTheReplica(t *testing.T) {
 	holds(t, cfg, src, r, n)
 }
 
-// TestDraftOnAHostThatGetsShort: the draft is given up, and nothing is committed.
+// TestPrecopyOnHostLowOnMemory checks that the pre-copy data is discarded, and nothing is
+// committed, when the peer runs low on memory.
 func TestDraftOnAHostThatGetsShort(t *testing.T) {
 	var room atomic.Int64
 	room.Store(ramBytes)
@@ -262,7 +265,8 @@ func TestDraftOnAHostThatGetsShort(t *testing.T) {
 	}
 }
 
-// TestNumberBesideVoid: a snapshot takes its number whenever it likes. The race detector sees what is not guarded.
+// TestNextSequenceDuringInvalidate lets the race detector check that a snapshot can take a sequence
+// number concurrently with Invalidate.
 func TestNumberBesideVoid(t *testing.T) {
 	cfg, src, r, _ := drafting(t, 4)
 	taken := make(chan error)

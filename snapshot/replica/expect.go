@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// Expect makes the file that the first full image will come into, so that a QEMU can be
-// started on it meanwhile. It does nothing if there is memory here, or such a file.
+// PrepareRAMFile creates the file that will receive the first full image, so that QEMU can be
+// started on the file during the transfer. It does nothing if the replica already has memory or
+// such a file.
 func (r *Replica) Expect(ctx context.Context) error {
 	if r.cfg.MaxRAM == nil {
 		return nil
@@ -21,7 +22,7 @@ func (r *Replica) Expect(ctx context.Context) error {
 	if r.memory || r.taken || r.coming() != "" {
 		return nil
 	}
-	// No checkpoint has such a number, and no two files have the same.
+	// No checkpoint has such a sequence number, and the timestamp makes the name unique.
 	name := r.fileName(Begin{Epoch: r.floor.Load(), Sequence: 1<<63 | uint64(time.Now().UnixNano())}, "ram")
 	ram, err := r.files.createRAM(r.ramPath(name), r.cfg.MaxRAM())
 	if err != nil {
@@ -31,8 +32,8 @@ func (r *Replica) Expect(ctx context.Context) error {
 	return ram.Close()
 }
 
-// coming is the path of the file that was made for the first full image, as long as it is
-// there: an image that is not committed takes it along. The caller holds the commit lock.
+// incomingPath returns the path of the file for the incoming full image, or "" if the file does not
+// exist. Discarding an uncommitted image removes the file. The caller holds the commit lock.
 func (r *Replica) coming() string {
 	if r.expected == "" {
 		return ""
@@ -44,7 +45,8 @@ func (r *Replica) coming() string {
 	return path
 }
 
-// imageFile opens the file for a full image. The caller holds the commit lock.
+// imageFile opens the prepared file for a full image, or creates a new file. The caller holds the
+// commit lock.
 func (r *Replica) imageFile(b Begin) (*ramFile, error) {
 	if path := r.coming(); path != "" && r.free {
 		if ram, err := r.files.openRAM(path, b.RAMSize); err == nil {
@@ -54,11 +56,11 @@ func (r *Replica) imageFile(b Begin) (*ramFile, error) {
 	}
 	name := r.fileName(b, "ram")
 	ram, err := r.files.createRAM(r.ramPath(name), b.RAMSize)
-	if err == nil && b.Outdated { // else a takeover may still want what is here
+	if err == nil && b.Outdated { // otherwise a failover may still need the current image
 		r.expected, r.free = name, false
 	}
 	return ram, err
 }
 
-// name is a file's in the RAM directory.
+// name returns the file's name within the RAM directory.
 func (r *ramFile) name() string { return filepath.Base(r.path) }

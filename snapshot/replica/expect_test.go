@@ -9,9 +9,9 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// TestExpect: a QEMU that was started on the file for the first image has the guest's
-// memory in it when that is complete. A file that an image has spoilt is not used again,
-// and none is taken from a checkpoint.
+// TestPrepareRAMFile checks that the first full image is written to the prepared file, on which
+// QEMU may already have started. A file with a partial image is not reused, and no file is prepared
+// while a checkpoint has memory.
 func TestExpect(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	cfg.MaxRAM = func() int64 { return ramBytes }
@@ -55,7 +55,7 @@ func TestExpect(t *testing.T) {
 	if more, _ := expect(); more != "" {
 		t.Errorf("beside a checkpoint %s is expected", more)
 	}
-	// Its memory is lost, and another image comes: the record's file is not the new one.
+	// After the memory is lost, the new image must not go to the file that the record names.
 	if err := os.Remove(s.RAMPath); err != nil {
 		t.Fatal(err)
 	}
@@ -76,8 +76,8 @@ func TestExpect(t *testing.T) {
 	verify(t, cfg, src.instants, 4)
 }
 
-// TestExpectedInVain: an image that was on its way before a file was made for it leaves
-// none of that behind.
+// TestUnusedPreparedFileIsRemoved checks that a file prepared while an image is already arriving is
+// removed at the commit.
 func TestExpectedInVain(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	cfg.MaxRAM = func() int64 { return ramBytes }
@@ -100,8 +100,8 @@ func TestExpectedInVain(t *testing.T) {
 	}
 }
 
-// TestImageInPlaceOfOneThatDoesNotCount: a QEMU can wait on an image that comes in beside
-// another one, if that does not count any more, until it is complete or given up.
+// TestIncomingPathWhileOutdated checks that the path of an incoming image is published only if the
+// current image is outdated, and is withdrawn when the incoming image is discarded.
 func TestImageInPlaceOfOneThatDoesNotCount(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src, r := newSource(t, 7, 3, cfg.Disks.(testDisks)), mustOpen(t, cfg)

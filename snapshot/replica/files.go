@@ -9,16 +9,15 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// files makes every change of a replica to a file system. before, set by
-// tests, is asked first; what it returns is the change's error, so a test can
-// stop the world, or end the process, between any two changes. What has to
-// outlive a power cut passes through durable, too.
+// files performs all of a replica's file system changes. Tests set hook, which runs before each
+// change. An error from hook fails the change, so a test can simulate a crash or kill the process
+// between any two changes. Changes that must survive a power cut also go through durable.
 type files struct {
 	before  func(change, path string) error
 	durable durable.Files
 }
 
-// errTorn, from before, makes a write stop half-way.
+// errTorn, when returned by the hook, makes a write stop halfway.
 var errTorn = errors.New("torn write")
 
 func (f files) ask(change, path string) error {
@@ -28,7 +27,7 @@ func (f files) ask(change, path string) error {
 	return f.before(change, path)
 }
 
-// create makes a file, or empties one that a crash left.
+// create creates a file, or truncates a file that a crash left behind.
 func (f files) create(path string) (*durable.File, error) {
 	if err := f.ask("create", path); err != nil {
 		return nil, err
@@ -36,11 +35,10 @@ func (f files) create(path string) (*durable.File, error) {
 	return f.durable.Open(path, os.O_CREATE|os.O_TRUNC)
 }
 
-// replace gives a file new content, of which a failure leaves nothing: the name is
-// durable after syncDir.
+// replace atomically replaces a file's content. The rename is durable only after syncDir.
 func (f files) replace(path string, data []byte) error { return f.place(path, data, f.sync) }
 
-// place is replace, with what is done to the file before it gets its name.
+// replaceWith is like replace, but calls beforeRename, if not nil, instead of syncing the new file.
 func (f files) place(path string, data []byte, settle func(*durable.File) error) error {
 	fresh := path + ".new"
 	file, err := f.create(fresh)
@@ -53,7 +51,7 @@ func (f files) place(path string, data []byte, settle func(*durable.File) error)
 	if err = errors.Join(err, file.Close()); err == nil {
 		err = f.rename(fresh, path)
 	}
-	if err != nil { // a disk without room, say, which its remains would make fuller
+	if err != nil { // remove the partial file, in case the disk is full
 		return errors.Join(err, f.remove(fresh))
 	}
 	return nil
@@ -84,7 +82,7 @@ func (f files) rename(from, to string) error {
 	return f.durable.Rename(from, to)
 }
 
-// remove does not mind a file that is gone.
+// remove removes a file. A missing file is not an error.
 func (f files) remove(path string) error {
 	if err := f.ask("remove", path); err != nil {
 		return err
@@ -102,7 +100,7 @@ func (f files) syncDir(path string) error {
 	return f.durable.SyncDir(path)
 }
 
-// createRAM makes an empty RAM file.
+// createRAM creates an empty RAM file.
 func (f files) createRAM(path string, size int64) (*ramFile, error) {
 	if err := f.ask("create", path); err != nil {
 		return nil, err
@@ -122,7 +120,7 @@ func (f files) openRAM(path string, size int64) (*ramFile, error) {
 	return &ramFile{file, f, path}, nil
 }
 
-// ramFile is the memory.Target of a replica.
+// ramFile is a replica's RAM file. It implements memory.Target.
 type ramFile struct {
 	file  *memory.File
 	files files
@@ -146,7 +144,7 @@ func (r *ramFile) Zero(off, length int64) error {
 	return r.file.Zero(off, length)
 }
 
-// reserve makes sure of memory; what the pages read as stays.
+// reserve allocates memory for a range without changing its content.
 func (r *ramFile) reserve(off, length int64) error {
 	if err := r.files.ask("reserve", r.path); err != nil {
 		return err

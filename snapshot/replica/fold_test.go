@@ -10,8 +10,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Checkpoints that are begun and never end leave no marks behind; a late end of
-// one of them is refused, and the one before can still be resumed.
+// TestAbandonedCheckpoints checks that abandoned checkpoints do not accumulate markers, that a late
+// End for such a checkpoint is refused, and that the committed checkpoint can still be resumed.
 func TestAbandonedCheckpoints(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))
@@ -39,7 +39,7 @@ func TestAbandonedCheckpoints(t *testing.T) {
 			t.Fatalf("marks %v, %v", marks, err)
 		}
 	}
-	src.disks.at(t, first+10) // as if it were still there
+	src.disks.at(t, first+10) // recreate the merged marker
 	end := &End{Epoch: 3, Sequence: first + 10, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}
 	if err := r.commit(t.Context(), early, end, nil); !errors.Is(err, errUsed) {
 		t.Errorf("a checkpoint that was passed over: %v", err)
@@ -55,8 +55,8 @@ func TestAbandonedCheckpoints(t *testing.T) {
 	}
 }
 
-// A fence between the last part of a checkpoint and its end: the end is of an
-// epoch that is over, and nothing is committed.
+// TestFenceBeforeTheEnd checks that a fence just before a checkpoint's End frame prevents the
+// commit.
 func TestFenceBeforeTheEnd(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src := newSource(t, 15, 3, cfg.Disks.(testDisks))

@@ -22,8 +22,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// testDisks is one disk as files, so that it outlives a crash: "disk" is the
-// last write, "mark-N" what undoing up to mark N would give.
+// testDisks simulates one disk with files, so that it survives a crash. The file "disk" holds the
+// last write, and "mark-N" holds the result of a rollback to marker N.
 type testDisks struct {
 	dir    string
 	before func(change, path string) error
@@ -59,7 +59,7 @@ func (d testDisks) Rollback(n uint64, ready func() error) error {
 	if err := errors.Join(d.ask("logsync"), ready()); err != nil {
 		return err
 	}
-	data, err := os.ReadFile(d.mark(n)) // missing: it was dropped too early
+	data, err := os.ReadFile(d.mark(n)) // fails if the marker was dropped too early
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (d testDisks) Fold(keep, before uint64) error {
 
 func (d testDisks) Close() error { return d.ask("diskclose") }
 
-// at makes the mark of a checkpoint and then lets the guest write on.
+// writeMarker creates the marker of checkpoint n and then simulates a later guest write.
 func (d testDisks) at(t testing.TB, n uint64) {
 	t.Helper()
 	err := os.WriteFile(d.mark(n), fmt.Appendf(nil, "disk of %d", n), 0o600)
@@ -100,15 +100,15 @@ func (d testDisks) at(t testing.TB, n uint64) {
 	}
 }
 
-// TestMain puts the tests' directories on tmpfs, where a replica's RAM belongs
-// and an fsync costs nothing: the crash tests make thousands.
+// TestMain puts the test directories on tmpfs. A replica's RAM belongs there, and the thousands of
+// fsyncs in the crash tests cost nothing.
 func TestMain(m *testing.M) {
 	os.Exit(shmtest.Main(m))
 }
 
 const guestName = "8f14e45f-ceea-467f-9538-6d1a1f0f1a11"
 
-// peerIn gives the configuration of a replica under root.
+// configIn returns the configuration of a replica in the directory root.
 func peerIn(t testing.TB, root string) Config {
 	t.Helper()
 	disks := testDisks{dir: filepath.Join(root, "disks")}
@@ -138,7 +138,7 @@ func mustStatus(t testing.TB, r *Replica) Status {
 	return s
 }
 
-// source is the owner: RAM that changes, its copy, a sender.
+// source simulates the owner, with changing RAM, a memory.Copy and a Sender.
 type source struct {
 	t        testing.TB
 	rng      *rand.Rand
@@ -151,7 +151,7 @@ type source struct {
 	disks    testDisks
 	epoch    uint64
 	churn    int  // pages written before and after each pause
-	awaited  bool // somebody waits for each checkpoint
+	awaited  bool // marks every checkpoint as Awaited
 }
 
 const ramPages = 64*3 + 7
@@ -187,7 +187,7 @@ func newSource(t testing.TB, seed, epoch uint64, disks testDisks) *source {
 	return s
 }
 
-// restart is a new agent: no hashes, a new sender.
+// restart simulates a new agent, with a new Sender and no page hashes.
 func (s *source) restart() {
 	s.t.Helper()
 	if s.copy != nil {
@@ -205,14 +205,15 @@ func (s *source) restart() {
 	}
 }
 
-// restartAnew is a new agent that cannot build on the replica's memory, as after a restart of the guest.
+// restartWithFullImage simulates a new agent that cannot reuse the replica's memory, as after a
+// guest restart.
 func (s *source) restartAnew() {
 	s.t.Helper()
 	s.restart()
 	s.sender.wantFull = true
 }
 
-// scribble is the guest at work; some pages become zero.
+// dirtyPages modifies n random pages and zeroes some of them.
 func (s *source) scribble(n int) {
 	for range n {
 		page := s.ram[s.rng.IntN(ramPages)*memory.PageSize:][:memory.PageSize]
@@ -229,7 +230,7 @@ func (s *source) scribble(n int) {
 	}
 }
 
-// fill copies dirty pages until the buffer has so many bytes.
+// fill copies dirty pages until the buffer holds limit bytes.
 func (s *source) fill(limit int64) {
 	s.t.Helper()
 	s.copy.RefreshStopped()
@@ -238,7 +239,7 @@ func (s *source) fill(limit int64) {
 	}
 }
 
-// pause takes a checkpoint's number and its pages, and lets the guest run on.
+// pause captures a checkpoint's sequence number and pages, and then lets the guest write again.
 func (s *source) pause() Outgoing {
 	s.t.Helper()
 	n, err := s.sender.Number()
@@ -252,7 +253,7 @@ func (s *source) pause() Outgoing {
 	return Outgoing{Sequence: n, Blob: blobOf(n), RunState: "running", Time: int64(n) * 1000, Awaited: s.awaited}
 }
 
-// blobOf is the device state of a checkpoint; one in three needs two frames.
+// deviceStateOf returns the device state of checkpoint n. Every third state needs two frames.
 func blobOf(n uint64) []byte {
 	times := 500
 	if n%3 == 2 {
@@ -278,16 +279,16 @@ func (s *source) mustCheckpoint() (uint64, Sent) {
 	return n, sent
 }
 
-// link is a stream that the test can break: at the frame with index cut,
-// counted in both directions from the sender's point of view.
+// link is a stream that breaks at the frame with index cut. Frames are counted in both directions
+// at the sender.
 type link struct {
 	Stream
 	mu    sync.Mutex
 	frame int
-	cut   int       // -1: never
-	lose  wire.Kind // cut instead of receiving this
+	cut   int       // -1 for never
+	lose  wire.Kind // break the link instead of receiving this kind
 	kinds []wire.Kind
-	alter func(wire.Kind, any) // sees, and may change, what is sent
+	alter func(wire.Kind, any) // can inspect and modify outgoing frames
 }
 
 var errCut = errors.New("link was cut")
@@ -326,7 +327,7 @@ func (l *link) Receive() (wire.Kind, []byte, error) {
 	return kind, body, l.step(kind)
 }
 
-// dial connects a stream to a replica and gives the receiver's result.
+// dial connects a stream to a replica. The returned channel delivers the result of Receive.
 func dial(r *Replica) (*link, <-chan error) {
 	near, far := net.Pipe()
 	done := make(chan error, 1)
@@ -343,8 +344,8 @@ func (s *source) attach(r *Replica) (*link, <-chan error) {
 	return l, done
 }
 
-// verify takes over and compares everything with the instant of the checkpoint
-// that the replica says it holds, which it returns (0: none).
+// verify promotes the replica and compares its state with the source's state at the checkpoint that
+// the replica reports. It returns that checkpoint's sequence, or 0 if there is none.
 func verify(t testing.TB, cfg Config, instants map[uint64][]byte, epoch uint64) uint64 {
 	t.Helper()
 	cfg.before = nil
@@ -392,7 +393,7 @@ func verify(t testing.TB, cfg Config, instants map[uint64][]byte, epoch uint64) 
 	return c.Sequence
 }
 
-// activate checks that the RAM stays and the disks become the checkpoint's.
+// activate checks that Activate keeps the RAM file and rolls the disks back to the checkpoint.
 func activate(t testing.TB, r *Replica, c Checkpoint) {
 	t.Helper()
 	before, err := os.Stat(c.RAMPath)

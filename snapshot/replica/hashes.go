@@ -9,11 +9,12 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// ErrNotNow says that the replica's memory cannot be compared between these two checkpoints.
+// ErrCompareUnavailable means that the replica's memory cannot be compared until after a later
+// checkpoint.
 var ErrNotNow = errors.New("the replica's memory is being replaced")
 
-// adopt builds on the RAM that the replica has from an earlier agent: the next checkpoint is a
-// delta with the pages that differ, and not a full image.
+// adopt reuses the RAM that the replica received from a previous agent. The next checkpoint is then
+// a delta of the differing pages instead of a full image.
 func (s *Sender) adopt(ctx context.Context, ready Ready) error {
 	for first, last := uint64(0), false; !last; {
 		answer, err := s.listHashes(ctx, first)
@@ -34,15 +35,16 @@ func (s *Sender) adopt(ctx context.Context, ready Ready) error {
 	return nil
 }
 
-// Compared is one step of a comparison of the replica's RAM, in pages.
+// CompareResult is the result of one step of Compare. Pages and Differed are page counts.
 type Compared struct {
 	Pages, Differed uint64
-	Next            uint64 // where the next step begins
+	Next            uint64 // where the next step starts
 	Last            bool
 }
 
-// Compare checks a part of the replica's RAM against what was sent to it. Pages that differ go
-// with the next checkpoint. The first step begins at 0. A peer of 74ae0454 has nothing compared.
+// Compare checks part of the replica's RAM against what was sent to it. Differing pages are sent
+// with the next checkpoint. first is 0 for the first step. Nothing is compared if the peer runs
+// release 74ae0454.
 func (s *Sender) Compare(ctx context.Context, first uint64) (c Compared, err error) {
 	if !s.precopy {
 		return Compared{Last: true}, nil
@@ -117,7 +119,8 @@ func (r *Replica) listHashes(ctx context.Context, ask ListHashes) (answer Hashes
 	if c == nil || !r.memory || r.taken || r.broken != nil || c.Begin.Epoch != ask.Epoch || ask.Epoch < r.floor.Load() {
 		return answer, nil
 	}
-	// An earlier agent's stream may still have a checkpoint staged, or on its way.
+	// A previous agent's stream may still have a checkpoint staged or in transit. Prevent that
+	// checkpoint from being committed.
 	if r.seen.before(ask.Epoch, ask.Sequence) {
 		r.seen = Begin{Epoch: ask.Epoch, Sequence: ask.Sequence}
 	}

@@ -9,39 +9,40 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// Seen is a committed checkpoint as somebody keeps it, while newer ones come.
+// View is a copy of a committed checkpoint. It can be stored as a snapshot while newer checkpoints
+// arrive.
 type Seen struct {
 	Epoch    uint64
 	Sequence uint64
-	Time     int64  // wall clock of the pause, ns since 1970
-	RunState string // QEMU's word
-	Spec     []byte // hash of what Blob belongs to
-	Blob     []byte // device state
+	Time     int64  // wall-clock time of the pause, in Unix nanoseconds
+	RunState string // QEMU's run state before the pause
+	Spec     []byte // hash of the spec that the device state belongs to
+	Blob     []byte
 	Memory   *memory.Content
-	Since    string // see Look
+	Since    string // base of an incremental Memory; see OpenView
 }
 
-// errReplaced ends a look at a memory that is not the checkpoint's any more.
+// errReplaced means that the replica's memory was replaced while OpenView was copying it.
 var errReplaced = errors.New("a full image has taken the place of the replica's memory")
 
-// looks is what those need to know who look at checkpoints; the commit lock guards it.
+// viewState is the state that OpenView keeps between calls. The commit lock guards it.
 type looks struct {
-	log      *memory.DirtyLog // of what deltas overwrite; nil: nobody has looked yet
-	busy     bool             // somebody looks
-	replaced bool             // the memory, since that began
-	kept     *memory.Baseline // the last checkpoint that somebody has kept
-	taken    *memory.Baseline // a later one that may be kept yet
-	few      uint64           // tests: in place of fewPages
+	log      *memory.DirtyLog // pages overwritten by deltas; nil before the first view
+	busy     bool             // OpenView is in progress
+	replaced bool             // the memory was replaced since OpenView started
+	kept     *memory.Baseline // the last view that was stored as a snapshot
+	taken    *memory.Baseline // a later view that may still be stored
+	few      uint64           // for tests; overrides maxLockedPages
 }
 
-// note takes in what a delta is about to overwrite.
+// markDirty records the pages that a delta is about to overwrite.
 func (l *looks) note(runs []memory.Run) {
 	if l.log != nil {
 		l.log.Mark(runs...)
 	}
 }
 
-// forget is for a memory that is another one now.
+// markReplaced records that the whole RAM image has been replaced.
 func (l *looks) forget() {
 	if l.replaced = true; l.log != nil {
 		l.log.MarkAll()
@@ -49,20 +50,22 @@ func (l *looks) forget() {
 }
 
 const (
-	// fewPages may be copied while the next checkpoint waits: 64 MiB.
+	// maxLockedPages is how many pages (64 MiB) may be copied while the next checkpoint waits for
+	// the commit lock.
 	fewPages = 16 << 10
-	// mostPasses bounds how often it is tried to have no more than that. Then four times as much
-	// will do: a takeover would wait for it, too.
+	// maxViewPasses limits the passes that try to get down to maxLockedPages. The last pass accepts
+	// four times as many pages, but no more, because a failover would also wait for the lock.
 	mostPasses = 6
 )
 
-// errBusy: the guest changes its memory faster than it can be copied here.
+// errBusy means that the guest changes its memory faster than OpenView can copy it.
 var errBusy = errors.New("the guest changes too much of its memory")
 
-// Look copies the last checkpoint for somebody who names it id and keeps it. Checkpoints go on
-// meanwhile, but for the end, in which disks is called with its number. If usable says so of an
-// earlier one that was kept, the copy has only what may have changed since: Seen.Since names it.
-// ErrNoCheckpoint, ErrMemoryAbsent: there is none with its memory.
+// OpenView copies the last checkpoint for a snapshot named id. Checkpoints continue during the
+// copy, except in the final step, in which disks is called with the checkpoint's sequence number.
+// If usable accepts the last stored snapshot, the copy holds only the pages that may have changed
+// since, and View.Since names that snapshot. OpenView returns ErrNoCheckpoint or ErrMemoryAbsent if
+// there is no checkpoint with memory.
 func (r *Replica) Look(ctx context.Context, id string, usable func(string) bool, disks func(sequence uint64) error) (seen Seen, err error) {
 	defer func() {
 		if err != nil {
@@ -106,7 +109,7 @@ func (c *commit) seen() Seen {
 	return Seen{Epoch: c.Begin.Epoch, Sequence: c.Begin.Sequence, Time: c.Begin.Time, RunState: c.Begin.RunState, Spec: c.Begin.Spec, Blob: c.BlobData}
 }
 
-// LookAtDisks is Look without the memory.
+// OpenDiskView is like OpenView but does not copy memory.
 func (r *Replica) LookAtDisks(ctx context.Context, disks func(sequence uint64) error) (seen Seen, err error) {
 	if err = r.acquire(ctx); err != nil {
 		return seen, err
@@ -119,8 +122,8 @@ func (r *Replica) LookAtDisks(ctx context.Context, disks func(sequence uint64) e
 	return c.seen(), disks(c.Begin.Sequence)
 }
 
-// copyMost copies while checkpoints go on, until little is left. Unless it fails, the caller has
-// the commit lock then.
+// copyUntilConverged copies memory while checkpoints continue, until few dirty pages remain. On
+// success it returns with the commit lock held.
 func (r *Replica) copyMost(ctx context.Context, spool *memory.Spool) error {
 	for pass := 1; ; pass++ {
 		if _, err := spool.Pass(ctx); err != nil {
@@ -129,7 +132,7 @@ func (r *Replica) copyMost(ctx context.Context, spool *memory.Spool) error {
 		if err := r.acquire(ctx); err != nil {
 			return err
 		}
-		// Under the lock, no delta is between its note and its writes.
+		// While the lock is held, no delta has marked pages that it has not yet written.
 		few := cmp.Or(r.looks.few, fewPages)
 		if left := spool.Refresh(); r.looks.replaced || left <= few || pass >= mostPasses && left <= 4*few {
 			return nil
@@ -141,7 +144,8 @@ func (r *Replica) copyMost(ctx context.Context, spool *memory.Spool) error {
 	}
 }
 
-// Kept says that somebody has kept the checkpoint that Look has named so.
+// MarkStored records that the view named id has been stored as a snapshot, so that the next view
+// can be incremental.
 func (r *Replica) Kept(ctx context.Context, id string) error {
 	if err := r.acquire(ctx); err != nil {
 		return err

@@ -13,12 +13,12 @@ import (
 
 var lookRandom = seedtest.New()
 
-// TestLookAtRandom copies checkpoints for somebody who keeps them, while newer ones come: each
-// copy, put over the one that it is a part since, is the memory of that checkpoint's instant.
+// TestViewsDuringCheckpoints opens views while newer checkpoints arrive. Each view, applied on top
+// of its base if it is incremental, must equal the guest's memory at that checkpoint.
 func TestLookAtRandom(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	r := mustOpen(t, cfg)
-	r.looks.few = 20 // so that several passes are due
+	r.looks.few = 20 // forces several passes
 	s := newSource(t, 1, 1, cfg.Disks.(testDisks))
 	s.attach(r)
 	s.mustCheckpoint()
@@ -40,7 +40,7 @@ func TestLookAtRandom(t *testing.T) {
 		var got result
 		for over := false; !over; {
 			if lookRandom.IntN(50) == 0 {
-				s.restartAnew() // a full image comes next
+				s.restartAnew() // the next checkpoint is a full image
 				s.attach(r)
 			}
 			s.mustCheckpoint()
@@ -95,7 +95,7 @@ func TestLookAtRandom(t *testing.T) {
 	}
 }
 
-// TestNoLook says why there is nothing to look at.
+// TestOpenViewErrors checks the errors that OpenView returns when no view is possible.
 func TestNoLook(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	r := mustOpen(t, cfg)
@@ -107,7 +107,7 @@ func TestNoLook(t *testing.T) {
 	s.attach(r)
 	s.mustCheckpoint()
 	broken := errors.New("broken")
-	for range 2 { // what fails is no obstacle for the next one
+	for range 2 { // a failure does not block the next attempt
 		if _, err := r.Look(t.Context(), "a", nil, func(uint64) error { return broken }); !errors.Is(err, broken) {
 			t.Errorf("without disks: %v", err)
 		}

@@ -9,15 +9,15 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Kinds of frames on a checkpoint stream. The receiver speaks first (Ready).
-// Each End and each Void is answered once, by Ack, Voided or Refused.
+// These are the frame kinds of a checkpoint stream. The receiver sends Ready first. It answers each
+// End and each Invalidation exactly once, with KindAck, KindInvalidated or KindRefused.
 const (
 	KindReady       wire.Kind = 16 + iota // receiver: Ready
 	KindBegin                             // sender: Begin, then Chunk..., Blob..., End
 	KindChunk                             // sender: Chunk
 	KindBlob                              // sender: Blob
 	KindEnd                               // sender: End
-	KindVoid                              // sender: Void
+	KindVoid                              // sender: Invalidation
 	KindAck                               // receiver: Ack
 	KindVoided                            // receiver: Ack
 	KindRefused                           // receiver: Refused
@@ -26,94 +26,99 @@ const (
 	KindHashes                            // receiver: Hashes
 )
 
-// Stream is what both ends need of a connection (wire.Conn has it).
+// Stream is the connection between a Sender and a Replica. wire.Conn implements it.
 type Stream interface {
 	Send(kind wire.Kind, body any) error
 	Receive() (wire.Kind, []byte, error)
 	Close() error
 }
 
-// Ready tells a sender where the replica stands.
+// Ready is the receiver's first message. It describes the replica's state and capabilities. Older
+// releases omit the omitempty fields.
 type Ready struct {
-	Floor    uint64 `msgpack:"floor"`    // epochs below are refused
-	Epoch    uint64 `msgpack:"epoch"`    // of the committed checkpoint, 0 if none
-	Sequence uint64 `msgpack:"sequence"` // of the committed checkpoint
-	Root     uint64 `msgpack:"root"`     // full image its RAM started from
-	Highest  uint64 `msgpack:"highest"`  // highest sequence seen in the newest epoch
-	Newest   uint64 `msgpack:"newest"`   // that epoch
-	Memory   bool   `msgpack:"memory"`   // RAM of the checkpoint is here
-	// Room is how many bytes a full image may take if that RAM is given up for it;
-	// 0: it is not known. The version before does not say.
+	Floor    uint64 `msgpack:"floor"`    // lower epochs are refused
+	Epoch    uint64 `msgpack:"epoch"`    // epoch of the committed checkpoint; 0 if there is none
+	Sequence uint64 `msgpack:"sequence"` // sequence of the committed checkpoint
+	Root     uint64 `msgpack:"root"`     // sequence of the full image that its RAM started from
+	Highest  uint64 `msgpack:"highest"`  // highest sequence seen in epoch Newest
+	Newest   uint64 `msgpack:"newest"`   // highest epoch seen
+	Memory   bool   `msgpack:"memory"`   // the replica has the checkpoint's RAM
+	// Room is the number of bytes available for a full image if the current RAM is discarded, or 0
+	// if unknown.
 	Room int64 `msgpack:"room,omitempty"`
-	// Listens: Connections are understood. The version before does not say.
+	// Listens means that the receiver accepts Connections messages.
 	Listens bool `msgpack:"listens,omitempty"`
-	// Unpacks: device state may come packed. The version before does not say.
+	// Unpacks means that the receiver accepts compressed device state.
 	Unpacks bool `msgpack:"unpacks,omitempty"`
-	// Quick: pages may come compressed with S2. The same.
+	// Quick means that the receiver accepts pages compressed with S2.
 	Quick bool `msgpack:"quick,omitempty"`
-	// Drafts: a full image may begin with a draft. The same.
+	// Drafts means that the receiver accepts pre-copy data before a full image.
 	Drafts bool `msgpack:"drafts,omitempty"`
-	// Precopy: a delta may begin with a draft too, a draft may have several passes and replace
-	// another, and ListHashes is understood. 74ae0454 does not say.
+	// Precopy means that the receiver also accepts pre-copy data before a delta, in several passes,
+	// and as a replacement for earlier pre-copy data, and that it answers ListHashes. Release
+	// 74ae0454 does not set it.
 	Precopy bool `msgpack:"precopy,omitempty"`
-	// RAMSize and Spec are those of the committed checkpoint, with Precopy.
+	// RAMSize and Spec describe the committed checkpoint. They are sent only together with Precopy.
 	RAMSize int64  `msgpack:"ram_size,omitempty"`
 	Spec    []byte `msgpack:"spec,omitempty"`
 }
 
-// Begin opens a checkpoint.
+// Begin starts a checkpoint.
 type Begin struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
-	Base     uint64 `msgpack:"base"`      // last acknowledged sequence; 0: a full image
-	Root     uint64 `msgpack:"root"`      // sequence of the full image; own for a full one
+	Base     uint64 `msgpack:"base"`      // last acknowledged sequence; 0 for a full image
+	Root     uint64 `msgpack:"root"`      // sequence of the underlying full image; Sequence for a full image
 	RAMSize  int64  `msgpack:"ram_size"`  // bytes
-	RunState string `msgpack:"run_state"` // QEMU's word: what the guest was before the pause
-	Time     int64  `msgpack:"time"`      // wall clock of the pause, ns since 1970
-	Spec     []byte `msgpack:"spec"`      // hash of the spec the device state belongs to
-	// Needs is how many bytes a full image takes at most; 0: it is not said.
+	RunState string `msgpack:"run_state"` // QEMU's run state before the pause
+	Time     int64  `msgpack:"time"`      // wall-clock time of the pause, in Unix nanoseconds
+	Spec     []byte `msgpack:"spec"`      // hash of the spec that the device state belongs to
+	// Needs is the maximum size of a full image in bytes, or 0 if unspecified.
 	Needs int64 `msgpack:"needs,omitempty"`
-	// Outdated: the replica does not count, and what is here may be given up for
-	// this one. The version before does not say, and nothing is given up for it.
+	// Outdated means that the replica is outdated, so its current image may be discarded to make
+	// space for this checkpoint. Older releases do not set it, so nothing is discarded for them.
 	Outdated bool `msgpack:"outdated,omitempty"`
-	// Connections are those of the guest that were open; see vm/network/connections.
-	// The version before does not say.
+	// Connections lists the guest's open network connections; see package vm/network. Older
+	// releases do not send it.
 	Connections []byte `msgpack:"connections,omitempty"`
-	// Awaited: what the guest has sent waits for the acknowledgement. It need not outlive a
-	// boot of the peer, for the memory does not. The version before makes it durable.
+	// Awaited means that buffered output is waiting for the acknowledgement. The commit need not
+	// survive a reboot of the peer, because the memory would not. Older releases commit durably
+	// anyway.
 	Awaited bool `msgpack:"awaited,omitempty"`
-	// Held: what the guest sends after this checkpoint waits for the next.
+	// Held means that output after this checkpoint is buffered until the next checkpoint.
 	Held bool `msgpack:"held,omitempty"`
 	// Lost is the time that the guest's clock had lost in earlier pauses, as of Time.
 	Lost time.Duration `msgpack:"lost,omitempty"`
-	// Draft: chunks follow, and then no End, but the Begin of the checkpoint; see draft.go.
+	// Draft marks pre-copy data. Its chunks are followed by the checkpoint's own Begin instead of
+	// an End; see precopy.go.
 	Draft bool `msgpack:"draft,omitempty"`
 }
 
-// Connections tells of the guest's connections what Begin.Connections does, as soon as they
-// change: a client may wait on one that the guest took in after its last checkpoint.
+// Connections carries the same list as Begin.Connections, but is sent as soon as the list changes.
+// A client may be waiting on a connection that the guest accepted after its last checkpoint.
 type Connections struct {
 	Epoch uint64 `msgpack:"epoch"`
 	Open  []byte `msgpack:"open"`
 }
 
-// ListHashes asks for page hashes of the committed checkpoint's RAM. No checkpoint up to this
-// sequence can be committed afterwards, so the answer stays true until the sender's next one.
+// ListHashes requests page hashes of the committed checkpoint's RAM. Afterwards no checkpoint up to
+// Sequence can be committed, so the answer stays valid until the sender's next checkpoint.
 type ListHashes struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Key      uint64 `msgpack:"key"`
-	First    uint64 `msgpack:"first"` // block
+	First    uint64 `msgpack:"first"` // index of the first block
 }
 
-// Hashes is the answer. Sequence is 0 if there is no RAM of that epoch.
+// Hashes is the reply to ListHashes. Sequence is 0 if the replica has no RAM from the requested
+// epoch.
 type Hashes struct {
 	Sequence uint64          `msgpack:"sequence"`
 	Root     uint64          `msgpack:"root"`
 	List     memory.HashList `msgpack:"list"`
 }
 
-// Chunk carries the next chunk of RAM, counted from 0.
+// Chunk carries the next chunk of RAM. Index starts at 0.
 type Chunk struct {
 	Epoch    uint64 `msgpack:"e"`
 	Sequence uint64 `msgpack:"s"`
@@ -129,7 +134,8 @@ type Blob struct {
 	Data     []byte `msgpack:"d"`
 }
 
-// End closes a checkpoint with what must have arrived.
+// End completes a checkpoint. The receiver verifies the received data against its totals and
+// checksums.
 type End struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
@@ -137,26 +143,26 @@ type End struct {
 	Pages    uint64 `msgpack:"pages"`
 	Zeros    uint64 `msgpack:"zeros"`
 	Checksum uint64 `msgpack:"checksum"` // memory.Digest over the chunks
-	BlobSum  []byte `msgpack:"blob_sum"` // sha256 of the device state
-	// Packed: the device state came packed, if Ready.Unpacks.
+	BlobSum  []byte `msgpack:"blob_sum"` // SHA-256 of the uncompressed device state
+	// Packed means that the device state was sent compressed, which requires Ready.Unpacks.
 	Packed bool `msgpack:"packed,omitempty"`
 }
 
-// Void says that the guest was ended on purpose: nothing up to this checkpoint
-// may ever be resumed.
+// Invalidation reports that the guest was stopped deliberately. No checkpoint up to and including
+// (Epoch, Sequence) may ever be resumed.
 type Void struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Reason   string `msgpack:"reason"`
 }
 
-// Ack says that a checkpoint is committed (or a Void durable).
+// Ack confirms that a checkpoint is committed or that an Invalidation is durable.
 type Ack struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 }
 
-// Refused says that a checkpoint was not committed and why.
+// Refused reports that a checkpoint was not committed, and why.
 type Refused struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
@@ -164,16 +170,17 @@ type Refused struct {
 	Reason   string `msgpack:"reason"`
 }
 
-// Bounds of what is accepted from the other end.
+// These constants limit what is accepted from the other end.
 const (
 	maxBlob  = 64 << 20
 	blobPart = 256 << 10
 	maxText  = 4096
-	// maxConnections is above what eight cards have.
+	// maxConnections is the maximum size of a connection list in bytes. It is enough for eight
+	// NICs.
 	maxConnections = 512 << 10
 )
 
-// Errors of both ends. Those with a code cross the link.
+// Both ends use these errors. Those listed in codes keep their identity across the link.
 var (
 	errStale    = errors.New("epoch is over")
 	errUsed     = errors.New("sequence was used before")
@@ -198,7 +205,7 @@ var codes = map[string]error{
 	"mark": errMark, "damaged": errDamaged, "taken": ErrTaken, "no_room": errNoRoom,
 }
 
-// codeOf gives the word that crosses the link for an error.
+// codeOf returns the protocol code for an error.
 func codeOf(err error) string {
 	for code, sentinel := range codes {
 		if errors.Is(err, sentinel) {
@@ -211,7 +218,7 @@ func codeOf(err error) string {
 	return "failed"
 }
 
-// asError is codeOf's other end.
+// asError converts a refusal back into an error. It is the inverse of codeOf.
 func (m Refused) asError() error {
 	sentinel, ok := codes[m.Code]
 	if !ok {
@@ -220,7 +227,7 @@ func (m Refused) asError() error {
 	return &saidError{fmt.Sprintf("peer refused checkpoint %d/%d: %.300s", m.Epoch, m.Sequence, m.Reason), sentinel}
 }
 
-// saidError is a sentinel in the peer's words.
+// peerError wraps a sentinel error with the peer's message.
 type saidError struct {
 	text string
 	is   error

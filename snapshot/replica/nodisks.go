@@ -2,7 +2,7 @@ package replica
 
 import "context"
 
-// noDisks is a guest without disks.
+// noDisks implements Disks for a guest without disks.
 type noDisks struct{}
 
 func (noDisks) WaitMark(context.Context, uint64) error      { return nil }

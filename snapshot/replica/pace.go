@@ -6,14 +6,16 @@ import (
 	"time"
 )
 
-// Progress is how far the checkpoint under way is, or the last one was.
+// Progress is the progress of the current checkpoint, or of the last checkpoint if none is being
+// sent.
 type Progress struct {
-	Bytes uint64 // sent in all, by every checkpoint
-	Pages uint64 // of this one, that are out
+	Bytes uint64 // total sent by all checkpoints
+	Pages uint64 // pages of this checkpoint sent so far
 	Of    uint64
 }
 
-// progress is written by the sender, read by anybody.
+// progress holds the counters behind Progress. The sender writes them, and any goroutine may read
+// them.
 type progress struct{ bytes, pages, of atomic.Uint64 }
 
 func (p *progress) begin(pages uint64) {
@@ -21,24 +23,24 @@ func (p *progress) begin(pages uint64) {
 	p.of.Store(pages)
 }
 
-// Progress says how far the checkpoint under way is.
+// Progress returns the progress of the checkpoint that is being sent.
 func (s *Sender) Progress() Progress {
 	of := s.progress.of.Load()
 	return Progress{Bytes: s.progress.bytes.Load(), Pages: min(s.progress.pages.Load(), of), Of: of}
 }
 
-// pace holds chunks back so that no more bytes a second are sent than allowed.
+// rateLimiter delays chunks to keep the transfer below rate bytes per second.
 type pace struct {
 	rate func() int64
-	free time.Time // when the next chunk may go
+	free time.Time // earliest time for the next chunk
 
-	waited time.Duration // since this was last set to zero
+	waited time.Duration // total wait since the field was last reset
 }
 
-// mostBurst is the time whose bytes may be sent at once after a rest.
+// maxBurstTime limits the burst after an idle period to this much time's worth of bytes.
 const mostBurst = 50 * time.Millisecond
 
-// wait waits until a chunk may be sent; now is the time it is asked at.
+// wait blocks until a chunk of the given size may be sent.
 func (p *pace) wait(ctx context.Context, bytes int) error {
 	if p.rate == nil {
 		return nil

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TestPace: what is sent in a while is what the rate allows, also after a rest and after
-// the rate has changed.
+// TestRateLimiter checks that the limiter enforces its rate, also after an idle period and after a
+// rate change.
 func TestPace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rate := int64(0)

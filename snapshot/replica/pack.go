@@ -6,7 +6,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Most of a device state is zeros: packed it takes a fiftieth. It goes with every checkpoint.
+// stateEncoder compresses device state, which is sent with every checkpoint. The state is mostly
+// zeros and shrinks to about 1/50.
 
 var packer = sync.OnceValues(func() (*zstd.Encoder, error) {
 	return zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(blobPart), zstd.WithLowerEncoderMem(true))
@@ -16,7 +17,8 @@ var unpacker = sync.OnceValues(func() (*zstd.Decoder, error) {
 	return zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxBlob))
 })
 
-// pack makes a device state smaller, if that is possible.
+// compressState compresses device state. It returns the input unchanged if compression fails or
+// does not make it smaller.
 func pack(blob []byte) (small []byte, packed bool) {
 	p, err := packer()
 	if err != nil {
@@ -28,7 +30,7 @@ func pack(blob []byte) (small []byte, packed bool) {
 	return blob, false
 }
 
-// unpack is pack's other end.
+// decompressState is the inverse of compressState.
 func unpack(small []byte) ([]byte, error) {
 	p, err := unpacker()
 	if err != nil {

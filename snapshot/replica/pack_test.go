@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestPack: a device state comes back as it was, is never larger, and what is damaged or would
-// take too much memory is refused.
+// TestCompressState checks that device state survives a round trip and never grows, and that
+// damaged or oversized data is rejected.
 func TestPack(t *testing.T) {
 	noise := make([]byte, 5000)
 	_, _ = rand.Read(noise)
@@ -33,7 +33,8 @@ func TestPack(t *testing.T) {
 	}
 }
 
-// TestOlderPeer: one that does not say that it unpacks gets the state as it is.
+// TestOlderPeerGetsUncompressedState checks that device state is sent uncompressed to a peer that
+// does not set Ready.Unpacks.
 func TestOlderPeer(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src := newSource(t, 1, 3, cfg.Disks.(testDisks))

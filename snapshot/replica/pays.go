@@ -3,63 +3,62 @@ package replica
 import "time"
 
 const (
-	// paysWindow is how many bytes of pages one measurement goes over; a
-	// checkpoint with less counts as one if it has paysLeast.
+	// sampleBytes is the number of page bytes in one throughput sample. A smaller checkpoint counts
+	// as a sample if it has at least minSampleBytes.
 	paysWindow = 4 << 20
 	paysLeast  = 1 << 20
-	// paysMost is what no encoder reaches, in bytes a second: nothing is tried
-	// on a link that passes that much without one.
+	// fastLinkRate, in bytes per second, is faster than any encoder. Compression is never probed on
+	// a link that reaches this rate without compression.
 	paysMost = 1 << 30
-	// paysSlow is a link that zstd keeps busy, in bytes a second.
+	// slowLinkRate is the link rate, in bytes per second, that zstd can saturate.
 	paysSlow = 40 << 20
-	// paysBuffered is how many measurements of a checkpoint the buffers of a connection
-	// may take: nothing else is known of a new link, and they say that it is fast.
+	// bufferedSamples is how many samples at the start of a checkpoint may fit in the connection's
+	// buffers. Such samples make a new link look fast.
 	paysBuffered = 2
-	// paysTrial is for how many measurements the other way is tried, and
-	// between paysSoonest and paysLatest of them pass between two trials.
+	// probeSamples is how many samples a probe of the other mode lasts. Between minProbeGap and
+	// maxProbeGap samples pass between two probes.
 	paysTrial   = 4
-	paysAgain   = 2   // measurements after one that said nothing
-	paysClear   = 1.2 // times as slow, after which a trial ends at once
+	paysAgain   = 2   // samples until the next probe after an inconclusive probe
+	paysClear   = 1.2 // a probe ends early if its mode is this many times slower
 	paysSoonest = 4
 	paysLatest  = 256
 )
 
-// pays decides whether compressing pays: it measures how many bytes of pages
-// get through in a second with and without, which has the link, the encoder,
-// the pages and the load of the host in it, and tries the other way now and
-// then. Compressing costs the guests processor time: it must gain a quarter to
-// begin, and a tenth to go on.
+// compressionTuner decides whether to compress pages. It measures page throughput with and without
+// compression, which accounts for the link, the encoder, the data and the host's load, and
+// occasionally probes the mode that is not in use. Compression takes CPU time from the guests, so
+// it must gain 25 % to be turned on and 10 % to stay on.
 type pays struct {
 	on      bool
-	cost    [2]float64 // seconds a byte without and with; 0: not known
-	plain   float64    // the last cost without that was known
-	trying  int        // measurements left of the trial, 0: none
-	since   int        // measurements since the last trial
-	wait    int        // measurements between trials
-	bytes   int64      // of the measurement under way
-	as      int64      // bytes sent for them
+	cost    [2]float64 // seconds per byte without and with compression; 0 if unknown
+	plain   float64    // last known cost without compression
+	trying  int        // samples left in the current probe; 0 if not probing
+	since   int        // samples since the last probe
+	wait    int        // samples between two probes
+	bytes   int64      // page bytes in the current sample
+	as      int64      // bytes actually sent for those pages
 	began   time.Time
-	windows int     // measured in this checkpoint
-	vague   [2]bool // the cost is of what may have vanished in the buffers of a connection
+	windows int     // samples completed in this checkpoint
+	vague   [2]bool // the cost may reflect only the connection's buffers
 }
 
-// begin is the time of a checkpoint's first frame.
+// begin records the time of a checkpoint's first frame.
 func (p *pays) begin(now time.Time) { p.bytes, p.as, p.began, p.windows = 0, 0, now, 0 }
 
-// hope begins with compression where nothing is known yet: on a fast link a wrong guess costs less
-// time than the other one does on a slow link.
+// startCompressed turns compression on if nothing has been measured yet. Compressing on a fast link
+// wastes less time than not compressing on a slow link.
 func (p *pays) hope() { p.on = p.on || p.cost == [2]float64{} }
 
-// compress tells whether the next chunk is to be compressed.
+// shouldCompress reports whether to compress the next chunk.
 func (p *pays) compress() bool { return p.on != (p.trying > 0) }
 
-// slow tells whether the link is known to leave time for thorough compression.
+// isLinkSlow reports whether the link is known to be slow enough for stronger compression.
 func (p *pays) slow() bool { return p.plain > 1.0/paysSlow }
 
-// idle takes out time in which the stream had to wait for others.
+// excludeIdle removes waiting time from the current sample.
 func (p *pays) idle(d time.Duration) { p.began = p.began.Add(d) }
 
-// sent counts a chunk with that many bytes of pages, as which so many were sent.
+// addChunk records a chunk that holds the given bytes of pages and took wireBytes to send.
 func (p *pays) sent(bytes, as int, now time.Time) {
 	p.as += int64(as)
 	if p.bytes += int64(bytes); p.bytes >= paysWindow {
@@ -67,8 +66,8 @@ func (p *pays) sent(bytes, as int, now time.Time) {
 	}
 }
 
-// end is the time of the acknowledgement. Small checkpoints vanish in the
-// buffers of a connection: only this tells how fast they went.
+// end records the time of the acknowledgement. A small checkpoint fits in the connection's buffers,
+// so only the acknowledgement shows its real speed.
 func (p *pays) end(now time.Time) {
 	if p.windows == 0 && p.bytes >= paysLeast {
 		p.measured(now)
@@ -85,8 +84,8 @@ func (p *pays) measured(now time.Time) {
 		p.mute(now)
 		return
 	}
-	// Times are averaged, not speeds: what vanishes in a buffer is fast beyond
-	// measure.
+	// Average times rather than speeds, because data that only enters a buffer appears almost
+	// infinitely fast.
 	cost := took.Seconds() / float64(p.bytes)
 	known := p.cost[way]
 	if known > 0 && !p.vague[way] {
@@ -105,9 +104,9 @@ func (p *pays) next(now time.Time) {
 	p.windows++
 }
 
-// mute is a measurement of pages that do not compress, which says nothing of those that do:
-// of memory they come in rows. The encoder hardly tries then. So the trial ends, and another
-// one comes soon.
+// skipIncompressible discards a sample of incompressible pages. Such pages come in runs and the
+// encoder barely works on them, so the sample says nothing about other pages. Any probe ends, and
+// another is scheduled soon.
 func (p *pays) mute(now time.Time) {
 	p.next(now)
 	if p.trying > 0 {
@@ -115,8 +114,8 @@ func (p *pays) mute(now time.Time) {
 	}
 }
 
-// rate is how many bytes of pages get through in a second the way that is in use, the
-// other one if that is all that is known; 0: neither is.
+// rate returns the throughput of the current mode in page bytes per second. It falls back to the
+// other mode, and returns 0 if neither has been measured.
 func (p *pays) rate() int64 {
 	cost := p.cost[other(!p.on)]
 	if cost == 0 {
@@ -128,7 +127,7 @@ func (p *pays) rate() int64 {
 	return int64(1 / cost)
 }
 
-// decide ends a trial, or begins one.
+// decide ends or starts a probe.
 func (p *pays) decide() {
 	if p.trying > 0 {
 		p.trying--
@@ -151,11 +150,11 @@ func (p *pays) decide() {
 	p.wait = max(p.wait, paysSoonest)
 	if p.since++; p.since >= p.wait && (p.on || p.cost[0] > 1.0/paysMost) {
 		p.trying = paysTrial
-		p.cost[other(p.on)] = 0 // what was true then may not be now
+		p.cost[other(p.on)] = 0 // the old measurement may be stale
 	}
 }
 
-// other is the index of the way that is not in use.
+// otherMode returns the index in cost of the mode opposite to on.
 func other(on bool) int {
 	if on {
 		return 0

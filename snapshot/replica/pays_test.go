@@ -5,16 +5,16 @@ import (
 	"time"
 )
 
-// wireModel passes bytes at a rate, through an encoder with a rate and a ratio.
+// wireModel simulates a link rate, an encoder rate and a compression ratio.
 type wireModel struct {
 	link, encoder, ratio float64
-	buffer               float64 // bytes that vanish at once at a checkpoint's beginning
+	buffer               float64 // bytes that the connection buffers instantly at the start of a checkpoint
 }
 
 const modelChunk = 256 << 10
 
-// send passes a checkpoint and gives the chunks that were compressed. As the encoder does, it
-// tries one in eight where that is of no use.
+// send simulates a checkpoint and returns the number of compressed chunks. Like the real encoder,
+// it tries only one chunk in eight while the data is incompressible.
 func (m wireModel) send(p *pays, at time.Time, bytes int) (end time.Time, compressed int) {
 	p.begin(at)
 	buffered, skip := m.buffer, 0
@@ -78,7 +78,7 @@ func TestCompressionFollowsWhatPays(t *testing.T) {
 func TestCompressionOfSmallCheckpoints(t *testing.T) {
 	var p pays
 	at := time.Unix(0, 0)
-	slow := wireModel{1.2e6, 400e6, 0.4, 8 << 20} // everything vanishes in the buffer
+	slow := wireModel{1.2e6, 400e6, 0.4, 8 << 20} // each checkpoint fits in the buffer
 	for range 30 {
 		at, _ = slow.send(&p, at, 2<<20)
 	}
@@ -103,7 +103,7 @@ func TestCompressionFollowsAChange(t *testing.T) {
 	}
 }
 
-// TestTrialOfNoUseIsShort: on a fast link a guest's first copy is hardly compressed.
+// TestUselessProbeIsShort checks that a guest's first image is barely compressed on a fast link.
 func TestTrialOfNoUseIsShort(t *testing.T) {
 	var p pays
 	if _, n := (wireModel{600e6, 300e6, 0.5, 4 << 20}).send(&p, time.Unix(0, 0), 50<<20); n != paysWindow/modelChunk {
@@ -111,8 +111,8 @@ func TestTrialOfNoUseIsShort(t *testing.T) {
 	}
 }
 
-// TestCompressionAfterRowsThatDoNot: on a slow link a copy is compressed as soon as there is
-// something to gain, also where the first trials met pages that do not compress.
+// TestCompressionAfterIncompressiblePages checks that compression starts promptly on a slow link
+// even if the first probes met incompressible pages.
 func TestCompressionAfterRowsThatDoNot(t *testing.T) {
 	var p pays
 	slow := wireModel{117e6, 400e6, 1, 6 << 20}
@@ -125,7 +125,8 @@ func TestCompressionAfterRowsThatDoNot(t *testing.T) {
 	}
 }
 
-// TestFirstImageBeginsCompressed: on a slow link hardly any of it goes plain, on a fast one most does.
+// TestFirstImageBeginsCompressed checks that nearly all of the first image is compressed on a slow
+// link, and little of it on a fast link.
 func TestFirstImageBeginsCompressed(t *testing.T) {
 	for link, want := range map[float64]bool{117e6: true, 1.17e9: false} {
 		var p pays

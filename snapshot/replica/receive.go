@@ -10,9 +10,9 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Receive serves one checkpoint stream until it ends, and closes it. A stream
-// that ends between frames is no error. More than one may be served: a sender
-// comes back before its old connection is seen to be dead.
+// Receive serves one checkpoint stream until it ends, and then closes it. A stream that ends
+// between checkpoints is not an error. Several streams may be served at once, because a sender can
+// reconnect before its old connection is detected as dead.
 func (r *Replica) Receive(ctx context.Context, stream Stream) error {
 	r.closing.Lock()
 	if r.ctx.Err() != nil {
@@ -40,18 +40,18 @@ func (r *Replica) Receive(ctx context.Context, stream Stream) error {
 	return nil
 }
 
-// receiver is one stream's state.
+// receiver is the state of one incoming stream.
 type receiver struct {
 	replica *Replica
 	stream  Stream
 	open    bool    // between Begin and End
-	begin   Begin   // of the open checkpoint
-	staged  *staged // nil if it was refused
-	refusal error   // why; told at its End, when the sender listens
-	chunk   Chunk   // reused: its buffer is as large as a chunk
+	begin   Begin   // header of the open checkpoint
+	staged  *staged // nil if the checkpoint was refused
+	refusal error   // reported after End, when the sender reads the reply
+	chunk   Chunk   // reused to avoid allocating a buffer per chunk
 }
 
-// drafted tells whether what is open is a draft.
+// inPrecopy reports whether the open transfer is pre-copy data.
 func (in *receiver) drafted() bool { return in.open && in.begin.Draft }
 
 func (in *receiver) run(ctx context.Context) error {
@@ -101,8 +101,8 @@ func (r *Replica) ready(ctx context.Context) (Ready, error) {
 	return ready, nil
 }
 
-// handle takes one frame. An error ends the stream; what only one checkpoint
-// suffers from is told to the sender.
+// handle processes one frame. An error ends the stream. A failure that affects only one checkpoint
+// is reported to the sender instead.
 func (in *receiver) handle(ctx context.Context, kind wire.Kind, body []byte) error {
 	switch kind {
 	case KindBegin:
@@ -150,7 +150,7 @@ func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
 	return nil
 }
 
-// part takes a chunk or a piece of device state.
+// handlePart processes a RAM chunk or a piece of device state.
 func (in *receiver) part(epoch, sequence uint64, add func() error) error {
 	if !in.open || epoch != in.begin.Epoch || sequence != in.begin.Sequence {
 		return fmt.Errorf("part of checkpoint %d/%d out of place: %w", epoch, sequence, errProtocol)
@@ -189,7 +189,7 @@ func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
 	if dropErr := in.drop(); dropErr != nil {
 		in.replica.cfg.Log.Warn("cannot remove a staged checkpoint", "guest", in.replica.cfg.Name, "error", dropErr)
 	}
-	if committed && err != nil { // the next one finishes it, or says why not
+	if committed && err != nil { // the next checkpoint finishes the commit or reports the error
 		in.replica.cfg.Log.Warn("checkpoint committed, and not applied yet", "guest", in.replica.cfg.Name, "error", err)
 		err = nil
 	}
@@ -217,8 +217,8 @@ func (in *receiver) handleVoid(ctx context.Context, body []byte) error {
 	return in.stream.Send(KindVoided, Ack{Epoch: v.Epoch, Sequence: v.Sequence})
 }
 
-// handleConnections keeps the guest's connections for a takeover. They need not outlive this
-// process: nobody waits so long.
+// handleConnections stores the guest's open connections for a failover. They are kept only in
+// memory, because no client would wait through an agent restart.
 func (in *receiver) handleConnections(ctx context.Context, body []byte) error {
 	var m Connections
 	if err := wire.Decode(body, &m); err != nil {
@@ -244,7 +244,7 @@ func (in *receiver) refuse(epoch, sequence uint64, err error) error {
 	return in.stream.Send(KindRefused, Refused{Epoch: epoch, Sequence: sequence, Code: codeOf(err), Reason: reason[:min(len(reason), maxText)]})
 }
 
-// drop discards what is staged.
+// discardStaged discards the staged checkpoint, if there is one.
 func (in *receiver) drop() error {
 	if in.staged == nil {
 		return nil

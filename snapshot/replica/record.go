@@ -17,28 +17,28 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// record is everything durable about a replica, in one file that is replaced
-// by rename: any two facts in it are of the same moment.
+// record is the complete durable state of a replica. It is stored in one file that is replaced by
+// rename, so its fields are always consistent with each other.
 type record struct {
-	Floor  uint64  `msgpack:"floor"` // epochs below are refused
+	Floor  uint64  `msgpack:"floor"` // lower epochs are refused
 	Void   *Void   `msgpack:"void"`
 	Commit *commit `msgpack:"commit"`
-	Before *commit `msgpack:"before,omitempty"` // the one before it, its Delta the way back; see StepBack
-	// Rolling is the checkpoint that a takeover brings all disks back to, 0: none.
-	// While it stands here, no disk is used before it is there.
+	Before *commit `msgpack:"before,omitempty"` // previous checkpoint; its Delta is the reverse delta
+	// Rolling is the checkpoint that a promotion is rolling all disks back to, or 0. While it is
+	// set, no disk may be used until the rollback is complete.
 	Rolling uint64 `msgpack:"rolling,omitempty"`
-	// Beside: what holds stands beside the memory; see beside.go. The version before takes
-	// the memory for gone.
+	// Beside means that the volatile record on tmpfs is authoritative; see volatile.go. Older
+	// releases ignore the field and treat the memory as lost.
 	Beside bool `msgpack:"beside,omitempty"`
 }
 
-// commit describes the committed checkpoint.
+// commit describes a committed checkpoint.
 type commit struct {
 	Begin    Begin  `msgpack:"begin"`
 	End      End    `msgpack:"end"`
 	BootID   string `msgpack:"boot_id"`
 	RAM      string `msgpack:"ram"`   // file name in the RAM directory
-	Delta    string `msgpack:"delta"` // staged file to apply to it; empty for a full image
+	Delta    string `msgpack:"delta"` // staged file to apply to RAM; empty for a full image
 	BlobData []byte `msgpack:"blob"`
 }
 
@@ -52,7 +52,7 @@ const (
 	recordMax   = 2*maxBlob + 1<<20
 )
 
-// encode gives magic, length, sha256 of the body, body.
+// encode serializes the record as magic, body length, SHA-256 of the body, and body.
 func (r *record) encode() ([]byte, error) {
 	body, err := msgpack.Marshal(r)
 	if err != nil {
@@ -95,12 +95,13 @@ func decodeRecord(data []byte) (*record, error) {
 	return &r, nil
 }
 
-// plainName guards against a record that names files elsewhere.
+// isPlainName reports whether name is a non-hidden file name without a directory. It prevents a
+// record from referring to files elsewhere.
 func plainName(name string) bool {
 	return name != "" && name == filepath.Base(name) && !strings.HasPrefix(name, ".")
 }
 
-// readRecord gives the zero record if there is none.
+// readRecord reads the record in dir. It returns an empty record if the file does not exist.
 func readRecord(dir string) (*record, error) {
 	return readRecordFile(filepath.Join(dir, recordName))
 }
@@ -127,11 +128,12 @@ func readRecordFile(path string) (*record, error) {
 	return r, nil
 }
 
-// errUnsure marks a failure after the rename: only reading tells what holds.
+// errRecordUncertain marks a failure after the rename. Only rereading the record shows which
+// version is in effect.
 var errUnsure = errors.New("record may or may not be in place")
 
-// writeRecord replaces the record. Unless the error is errUnsure, a failure
-// leaves the old one.
+// writeRecord durably replaces the record. A failure leaves the old record in place, unless the
+// error is errRecordUncertain.
 func (f files) writeRecord(dir string, r *record) error {
 	data, err := r.encode()
 	if err != nil {

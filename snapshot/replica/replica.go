@@ -20,80 +20,80 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Disks are the guest's disks on this host, all of them together. Rollback and
-// Close may be called again after a crash or a failure and must then succeed.
+// Disks is the set of a guest's replica disks on this host. Rollback and Close may be called again
+// after a crash or failure, and must then succeed.
 type Disks interface {
-	// WaitMark returns when every disk has reached the mark of a checkpoint.
+	// WaitForMarker waits until every disk has reached the marker of a checkpoint.
 	WaitMark(ctx context.Context, sequence uint64) error
-	// Sync makes data and undo logs durable.
+	// Sync makes the data and the undo logs durable.
 	Sync() error
-	// Rollback refuses further writes, makes the undo logs durable, calls ready,
-	// and if that succeeds brings every disk back to its state at the mark. Disks that
-	// are in it need neither.
+	// Rollback refuses further writes, makes the undo logs durable and calls ready. If ready
+	// succeeds, Rollback restores every disk to its state at the marker. If all disks are already
+	// in that state, it may skip the sync and ready.
 	Rollback(sequence uint64, ready func() error) error
-	// Drop forgets how to go back to marks below before.
+	// DropMarkers discards the undo data for markers below before.
 	Drop(before uint64) error
-	// Fold forgets the marks between keep and before, which came to nothing, but
-	// not the way back to keep. The newest mark may stay.
+	// MergeMarkers removes the markers of abandoned checkpoints between keep and before, while
+	// preserving the ability to roll back to keep. The newest marker may remain.
 	Fold(keep, before uint64) error
-	// Close lets go of the images: another program may write them.
+	// Close releases the images so that another program can write to them.
 	Close() error
 }
 
-// defaultMarkTimeout bounds how long a commit waits for the disks.
+// defaultMarkerTimeout is how long a commit waits for the disks to reach its marker.
 const defaultMarkTimeout = 5 * time.Second
 
-// Config says where a replica lives.
+// Config describes a replica and where it is stored.
 type Config struct {
-	Dir         string        // durable directory of this replica; made if missing
-	RAMDir      string        // tmpfs directory, may be shared with other guests
-	Name        string        // the guest's UUID: prefix of its files in RAMDir
-	Disks       Disks         // nil for a guest without disks; the opener closes them, except after TakeOver
-	DiskPaths   []string      // images behind Disks, handed on by TakeOver
-	MaxRAM      func() int64  // bytes; a checkpoint of a larger guest is refused; nil means no bound
-	Room        func() int64  // bytes that may still be taken in RAMDir; nil: it is not known
-	MarkTimeout time.Duration // 0 means defaultMarkTimeout
-	BootID      string        // empty: the kernel's
-	Log         *slog.Logger  // nil: none
-	Files       durable.Files // what the changes of files pass through
-	// Noted, if set, is told what people should know; kind is the word for it.
+	Dir         string        // persistent directory of this replica; created if missing
+	RAMDir      string        // tmpfs directory; may be shared with other guests
+	Name        string        // the guest's UUID, used as the prefix of its files in RAMDir
+	Disks       Disks         // nil without disks; the caller closes them unless Activate has
+	DiskPaths   []string      // images behind Disks, which Promote returns
+	MaxRAM      func() int64  // checkpoints with more bytes of RAM are refused; nil for no limit
+	Room        func() int64  // bytes still available in RAMDir; nil if unknown
+	MarkTimeout time.Duration // 0 means defaultMarkerTimeout
+	BootID      string        // empty to read it from the kernel
+	Log         *slog.Logger  // nil disables logging
+	Files       durable.Files // performs the file operations
+	// OnEvent, if set, receives the kind and text of each event that the operator should see.
 	Noted func(kind, text string)
 
-	before func(change, path string) error // tests: see files
+	before func(change, path string) error // for tests; see files
 }
 
-// Replica is the peer's copy of one guest. All methods are safe for concurrent
-// use. After TakeOver it takes no more checkpoints; open it again for that.
+// Replica is the peer's copy of one guest. All methods are safe for concurrent use. After Promote,
+// a Replica accepts no more checkpoints until it is reopened.
 type Replica struct {
 	cfg   Config
 	files files
 	flock *os.File
-	floor atomic.Uint64 // raised before the lock is had: frames waiting for it are refused too
+	floor atomic.Uint64 // raised before taking the lock, so frames waiting for the lock are refused too
 
 	lock   chan struct{} // the commit lock; holds one token
 	rec    *record
-	seen   Begin  // highest (epoch, sequence) begun
+	seen   Begin  // highest (epoch, sequence) started
 	memory bool   // the RAM file holds rec.Commit
-	taken  bool   // TakeOver was done by this process
-	rolled bool   // and the disks were rolled back and let go of
-	broken error  // a commit ended between its rename and its end: load again
-	loads  uint64 // how often load swept the RAM directory
-	beside bool   // rec stands beside the memory
+	taken  bool   // this process has called Promote
+	rolled bool   // the disks have been rolled back and released
+	broken error  // a commit failed after its rename, so load must run again
+	loads  uint64 // how often load has cleaned the RAM directory
+	beside bool   // rec is the volatile record; see volatile.go
 	looks  looks
 
-	expected string // file for a full image on its way; see Expect
-	free     bool   // none has come into it yet
+	expected string // file for an incoming full image; see PrepareRAMFile
+	free     bool   // no image has been written to incomingFile yet
 
-	connections []byte // of the guest, as its owner told last
+	connections []byte // the guest's open connections, as last reported by the owner
 
-	ctx       context.Context // ends with Close
+	ctx       context.Context // cancelled by Close
 	cancel    context.CancelFunc
 	closing   sync.Mutex
 	receivers sync.WaitGroup
 }
 
-// Open opens the replica of a guest, or makes an empty one, and finishes or
-// undoes what a crash left. The context bounds Open only.
+// Open opens a guest's replica, or creates an empty replica, and completes or undoes any operation
+// that a crash interrupted. ctx applies only to Open itself.
 func Open(ctx context.Context, cfg Config) (*Replica, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -133,7 +133,8 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 	return r, nil
 }
 
-// lockDir keeps a second process out, until this one ends.
+// lockDir locks dir against other processes until the returned file is closed or this process
+// exits.
 func lockDir(dir string) (*os.File, error) {
 	file, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -145,8 +146,8 @@ func lockDir(dir string) (*os.File, error) {
 	return file, nil
 }
 
-// load reads the record and makes the RAM image what it says. The caller holds
-// the commit lock or is Open.
+// load reads the record and brings the RAM image into line with it. The caller holds the commit
+// lock or is Open.
 func (r *Replica) load() error {
 	rec, err := readRecord(r.cfg.Dir)
 	if err != nil {
@@ -179,8 +180,8 @@ func (r *Replica) load() error {
 	return nil
 }
 
-// mend finishes a commit that failed after its rename, as Open would. What
-// other streams have staged is swept away by it. The caller holds the lock.
+// recoverIfBroken completes a commit that failed after its rename, as Open would. This removes
+// anything that other streams have staged. The caller holds the commit lock.
 func (r *Replica) mend() error {
 	if r.broken == nil {
 		return nil
@@ -191,8 +192,8 @@ func (r *Replica) mend() error {
 	return nil
 }
 
-// restoreRAM tells whether the RAM of the checkpoint is here, after applying
-// the delta that the crash of an earlier run may have left half applied.
+// restoreRAM reapplies any delta that a crash may have left half applied, and reports whether the
+// checkpoint's RAM is available.
 func (r *Replica) restoreRAM(c *commit) (bool, error) {
 	if c.BootID != r.cfg.BootID {
 		r.cfg.Log.Info("host was booted since the last checkpoint: its RAM is gone", "guest", r.cfg.Name, "sequence", c.Begin.Sequence)
@@ -212,7 +213,7 @@ func (r *Replica) restoreRAM(c *commit) (bool, error) {
 	}
 	delta, err := os.Open(r.ramPath(c.Delta))
 	if errors.Is(err, fs.ErrNotExist) {
-		return true, nil // it is removed once applied
+		return true, nil // a delta is removed once it has been applied
 	}
 	if err != nil {
 		return false, fmt.Errorf("open staged delta: %w", err)
@@ -233,7 +234,7 @@ func (r *Replica) restoreRAM(c *commit) (bool, error) {
 	return true, r.files.remove(r.ramPath(c.Delta))
 }
 
-// removeFiles removes the guest's staged and RAM files except some.
+// removeFiles removes the guest's files in the RAM directory, except those in keep.
 func (r *Replica) removeFiles(keep ...string) error {
 	entries, err := os.ReadDir(r.cfg.RAMDir)
 	if err != nil {
@@ -248,7 +249,8 @@ func (r *Replica) removeFiles(keep ...string) error {
 	return failed
 }
 
-// fileName names a file in the RAM directory; suffix is "ram", "delta", "undo" or "record".
+// fileName returns the name of a file in the RAM directory. suffix is "ram", "delta", "undo" or
+// "record".
 func (r *Replica) fileName(b Begin, suffix string) string {
 	return fmt.Sprintf("%s-%016x-%016x.%s", r.cfg.Name, b.Epoch, b.Sequence, suffix)
 }
@@ -264,7 +266,7 @@ func (r *Replica) isOurs(name string) bool {
 
 func (r *Replica) ramPath(name string) string { return filepath.Join(r.cfg.RAMDir, name) }
 
-// raise lifts the floor; it never sinks.
+// raiseFloor raises the epoch floor to epoch. The floor never decreases.
 func (r *Replica) raise(epoch uint64) {
 	for {
 		old := r.floor.Load()
@@ -291,8 +293,8 @@ func (r *Replica) acquire(ctx context.Context) error {
 
 func (r *Replica) release() { r.lock <- struct{}{} }
 
-// Close ends the streams, waits for their receivers, and lets another process
-// open the replica. Disks stay open.
+// Close ends the streams, waits for their receivers, and unlocks the replica for other processes.
+// It does not close the disks.
 func (r *Replica) Close() error {
 	r.closing.Lock()
 	r.cancel()

@@ -18,8 +18,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Random work, with links cut at random frames and agents restarted: what the
-// replica holds is always the RAM of the instant of one scan.
+// TestReplicaFollowsTheSource checks that the replica always holds the RAM of exactly one pause,
+// under random writes, link cuts and agent restarts.
 func TestReplicaFollowsTheSource(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -36,7 +36,7 @@ func TestReplicaFollowsTheSource(t *testing.T) {
 				switch rng.IntN(6) {
 				case 0:
 					src.restart()
-				case 1: // the peer's agent is restarted
+				case 1: // restart the peer's agent
 					if err := r.Close(); err != nil {
 						t.Fatal(err)
 					}
@@ -62,8 +62,8 @@ func TestReplicaFollowsTheSource(t *testing.T) {
 	}
 }
 
-// A link cut at any frame of a checkpoint leaves it complete or absent, and the
-// next one, over a new link, holds what the lost one held.
+// TestLinkCutAtEveryFrame checks that a link cut at any frame leaves the checkpoint complete or
+// absent, and that the next checkpoint on a new link includes the lost pages.
 func TestLinkCutAtEveryFrame(t *testing.T) {
 	for _, full := range []bool{false, true} {
 		for cut, reached := 0, false; !reached; cut++ {
@@ -110,7 +110,7 @@ func TestLinkCutAtEveryFrame(t *testing.T) {
 	}
 }
 
-// The acknowledgement of a delta is lost: the next Ready stands in for it.
+// TestLostAcknowledgement checks that the next Ready substitutes for a lost Ack.
 func TestLostAcknowledgement(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))
@@ -131,8 +131,8 @@ func TestLostAcknowledgement(t *testing.T) {
 	if src.copy.Pending() != 0 || src.sender.root == 0 {
 		t.Error("pages that arrived are to be sent again")
 	}
-	// Lost again, and the guest was paused once more before the new link: the
-	// pages of that pause must not be taken for sent.
+	// Lose another Ack, and pause the guest again before reconnecting. The pages of that pause must
+	// not be treated as sent.
 	l, _ = src.attach(r)
 	l.lose = KindAck
 	if _, _, err := src.checkpoint(); !errors.Is(err, ErrLink) {
@@ -174,7 +174,7 @@ func TestTakeOverBeatsFramesOnTheirWay(t *testing.T) {
 		_, err := src.sender.Send(context.Background(), out)
 		result <- err
 	}()
-	<-waiting // all frames are in; the commit waits for the disks
+	<-waiting // all frames have arrived, and the commit is waiting for the disks
 	c, err := r.TakeOver(context.Background(), 4)
 	if err != nil || c.Sequence != first {
 		t.Fatalf("took over %+v: %v", c, err)
@@ -237,7 +237,7 @@ func TestActivateEndsTheCheckpoint(t *testing.T) {
 	if _, err := r.TakeOver(t.Context(), 3); !errors.Is(err, errStale) {
 		t.Fatalf("takeover in the owner's epoch: %v", err)
 	}
-	for epoch := uint64(4); epoch < 6; epoch++ { // the first decision may come to nothing
+	for epoch := uint64(4); epoch < 6; epoch++ { // the first promotion may be abandoned
 		if _, err := r.TakeOver(t.Context(), epoch); err != nil {
 			t.Fatal(err)
 		}
@@ -317,7 +317,7 @@ func TestVoid(t *testing.T) {
 	if s := (verifyStatus(t, cfg)); s.Complete || s.Void == "" || s.Floor != 4 {
 		t.Errorf("status %+v", s)
 	}
-	// The guest is started again, by the owner of a later epoch.
+	// The owner of a later epoch starts the guest again.
 	src.epoch = 5
 	src.restartAnew()
 	r = mustOpen(t, cfg)
@@ -345,8 +345,8 @@ func verifyStatus(t *testing.T, cfg Config) Status {
 	return mustStatus(t, r)
 }
 
-// Whatever a commit fails of, the checkpoint before stays and the next one
-// succeeds with the pages of both.
+// TestFailedCommits checks that a failure at any step of a commit leaves the replica usable, and
+// that the next checkpoint succeeds with the pages of both.
 func TestFailedCommits(t *testing.T) {
 	for name, tc := range map[string]struct {
 		change string
@@ -443,9 +443,9 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// What is changed on its way is refused, and costs one checkpoint only.
+// TestCorruptionInTransit checks that corrupted data is refused and costs only one checkpoint.
 func TestDamageOnTheWay(t *testing.T) {
-	var earlier []byte // a whole chunk, of the checkpoint before
+	var earlier []byte // a valid chunk of the previous checkpoint
 	for name, damage := range map[string]func(kind wire.Kind, m any){
 		"a bit of a chunk": func(kind wire.Kind, m any) {
 			if kind == KindChunk {

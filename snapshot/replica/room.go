@@ -10,16 +10,16 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// errNoRoom means that there is no memory for an image of the guest's.
+// errNoMemory means that the host has too little memory for an image of guest RAM.
 var errNoRoom = errors.New("no room for an image of the guest's memory")
 
-// A full image comes in beside the one that is here, so a guest takes its memory
-// twice until it is committed. Where there is no room for that, the older one is
-// given up, if its owner says that it does not count: otherwise the replica could
-// not become complete ever again.
+// A new full image is staged while the current image still exists, so a guest needs twice its
+// memory until the commit. If there is not enough memory, the current image is discarded, provided
+// that the owner reports the replica as outdated. Otherwise the replica could never get in sync
+// again.
 
-// room is how many bytes a full image may take if what is here is given up; 0: it
-// is not known. The caller holds the commit lock.
+// spaceForImage returns the bytes available for a full image if the current image is discarded, or
+// 0 if that is unknown. The caller holds the commit lock.
 func (r *Replica) room() int64 {
 	if r.cfg.Room == nil {
 		return 0
@@ -33,9 +33,10 @@ func (r *Replica) room() int64 {
 	return max(1, room)
 }
 
-// makeRoom is for the memory of a checkpoint that is begun. Room of less than nothing
-// means that this host has to have what is here: its owner hears it first, and when
-// the replica does not count any more, it goes. The caller holds the commit lock.
+// ensureMemory checks that there is enough memory for a new checkpoint, and discards an outdated
+// image if necessary. Negative spare memory means that this host needs the current image's memory
+// back. The checkpoint is then refused, and the image is discarded once the owner has marked the
+// replica outdated. The caller holds the commit lock.
 func (r *Replica) makeRoom(b Begin) error {
 	if r.cfg.Room == nil || b.Base == 0 && b.Needs <= 0 {
 		return nil
@@ -58,8 +59,8 @@ func (r *Replica) makeRoom(b Begin) error {
 	return fmt.Errorf("%w: it takes %d MiB, %d MiB may be taken", errNoRoom, b.Needs>>20, max(0, free)>>20)
 }
 
-// ranOut is told why a checkpoint failed: if memory ended in the middle of a full
-// image, there is more for the next attempt.
+// freeMemoryAfterFailure discards the outdated image if a full image failed because memory ran out,
+// so that the next attempt has more memory.
 func (r *Replica) ranOut(ctx context.Context, b Begin, why error) {
 	if b.Base != 0 || !b.Outdated || !errors.Is(why, unix.ENOSPC) {
 		return
@@ -73,9 +74,9 @@ func (r *Replica) ranOut(ctx context.Context, b Begin, why error) {
 	}
 }
 
-// giveUp lets go of the memory of the committed checkpoint. The record stays, as
-// after a boot of this host: the guest could be booted from its disks. short: not for
-// another image, but because this host has too little memory.
+// discardImage frees the memory of the committed checkpoint. The record remains, as it does after a
+// host reboot, so the guest can still be booted from its disks. lowMemory means that the reason is
+// the host's memory shortage rather than a new image.
 func (r *Replica) giveUp(short bool) {
 	c := r.rec.Commit
 	r.memory = false

@@ -13,7 +13,8 @@ import (
 
 const ramBytes = ramPages * memory.PageSize
 
-// crowded is a replica that holds a checkpoint, with room for so many bytes more.
+// replicaWithSpareMemory returns a replica that holds a checkpoint and has *spare bytes of spare
+// memory.
 func crowded(t *testing.T, room *int64) (Config, *source, *Replica, *[]string) {
 	t.Helper()
 	cfg, noted := peerIn(t, t.TempDir()), &[]string{}
@@ -27,7 +28,7 @@ func crowded(t *testing.T, room *int64) (Config, *source, *Replica, *[]string) {
 	return cfg, src, r, noted
 }
 
-// next sends a checkpoint of which the owner says that the replica counts, or not.
+// checkpointOutdated sends a checkpoint with the given value of Outdated.
 func (s *source) next(outdated bool) (uint64, Sent, error) {
 	s.t.Helper()
 	s.scribble(s.churn)
@@ -40,8 +41,8 @@ func (s *source) next(outdated bool) (uint64, Sent, error) {
 	return out.Sequence, sent, err
 }
 
-// TestOneImageAtATime: a new image of the guest's memory that has no room beside the
-// one that is here takes its place if that does not count, and only then.
+// TestOneImageAtATime checks that a new image that does not fit next to the current image replaces
+// it only if the replica is outdated.
 func TestOneImageAtATime(t *testing.T) {
 	for name, c := range map[string]struct {
 		room     int64
@@ -59,7 +60,7 @@ func TestOneImageAtATime(t *testing.T) {
 			room := int64(ramBytes)
 			cfg, src, r, noted := crowded(t, &room)
 			held := mustStatus(t, r)
-			src.restartAnew() // a new agent: all of the memory comes anew
+			src.restartAnew() // a new agent sends all memory again
 			room = c.room
 			l, _ := dial(r)
 			ready, err := src.sender.Attach(t.Context(), l)
@@ -90,8 +91,8 @@ func TestOneImageAtATime(t *testing.T) {
 	}
 }
 
-// TestShortOfMemory: what is here goes, for this host's sake, only when its owner
-// knows that it does not count any more.
+// TestShortOfMemory checks that a host that is short of memory discards the image only after the
+// owner has marked the replica outdated.
 func TestShortOfMemory(t *testing.T) {
 	room := int64(ramBytes)
 	cfg, src, r, noted := crowded(t, &room)
@@ -118,8 +119,8 @@ func TestShortOfMemory(t *testing.T) {
 	}
 }
 
-// TestMemoryEndsInAnImage: what an image takes cannot be known beforehand. The one that
-// is here goes when memory ends in the middle of a new one, if it does not count.
+// TestOutOfMemoryDuringImage checks that an outdated image is discarded when memory runs out while
+// a new image arrives. The size of an image cannot be predicted exactly.
 func TestMemoryEndsInAnImage(t *testing.T) {
 	for _, outdated := range []bool{true, false} {
 		room, full := int64(ramBytes), false
@@ -128,7 +129,7 @@ func TestMemoryEndsInAnImage(t *testing.T) {
 		r.files.before = func(change, path string) error {
 			if full && change == "page" && !strings.Contains(held.RAMPath, path) {
 				if _, err := os.Stat(held.RAMPath); err == nil {
-					return syscall.ENOSPC // as long as the other one is there
+					return syscall.ENOSPC // for as long as the old image exists
 				}
 			}
 			return nil

@@ -12,95 +12,97 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// defaultAckTimeout bounds the time in which no chunk gets out, and the wait
-// for the Ack.
+// defaultAckTimeout limits both the time without a chunk being sent and the wait for the Ack.
 const defaultAckTimeout = 30 * time.Second
 
-// Numbers gives out sequences; Counter does.
+// Sequencer issues sequence numbers. Counter implements it.
 type Numbers interface {
-	// Next gives a number higher than above, never one twice.
+	// Next returns a number greater than above. It never returns the same number twice.
 	Next(above uint64) (uint64, error)
 }
 
-// SenderConfig describes the owner's end.
+// SenderConfig configures a Sender.
 type SenderConfig struct {
 	Epoch      uint64
 	Spec       []byte       // hash of the spec that the guest runs with
-	Copy       *memory.Copy // the caller fills its buffer, and the sender empties it
+	Copy       *memory.Copy // the caller fills its buffer, and the Sender drains it
 	Numbers    Numbers
-	Share      *Share        // of the senders of this node; nil: alone
-	Rate       func() int64  // bytes a second that may be sent at present; nil or 0: no bound
+	Share      *Share        // shared by this node's senders; may be nil
+	Rate       func() int64  // current rate limit in bytes per second; nil or 0 for no limit
 	AckTimeout time.Duration // 0 means defaultAckTimeout
-	Log        *slog.Logger  // nil: none
+	Log        *slog.Logger  // nil disables logging
 
-	compressAlways bool // tests: not only where it pays
+	compressAlways bool // for tests; compress even if it is slower
 }
 
-// Sender sends the checkpoints of one guest in one epoch. One goroutine owns
-// it. It outlives its streams: after ErrLink, Attach another.
+// Sender sends the checkpoints of one guest in one epoch. A single goroutine owns it. A Sender
+// outlives its streams: after ErrLink, call Attach with a new stream.
 //
-// No page is lost with a checkpoint. The sender notes the pages that it has sent until the
-// checkpoint is known to be committed, by its Ack or by the Ready of the next stream. Otherwise
-// the copy forgets their hashes, and the next checkpoint, with the same base, has them too, with
-// the content that they have by then.
+// A failed checkpoint loses no pages. The Sender remembers the pages it has sent until the commit
+// is confirmed, by an Ack or by the Ready of the next stream. If the checkpoint was not committed,
+// the memory.Copy forgets the hashes of those pages. The next checkpoint then has the same base and
+// includes the pages with their current content.
 type Sender struct {
 	cfg       SenderConfig
 	stream    Stream
 	encoder   *memory.Encoder
-	unproved  *memory.Delta // sent, and not known to have arrived
-	pending   Begin         // the checkpoint of unproved; Sequence 0: none
+	unproved  *memory.Delta // pages sent but not confirmed
+	pending   Begin         // the checkpoint of those pages; Sequence is 0 if there is none
 	base      uint64        // last sequence known to be committed
-	root      uint64        // full image it builds on; 0: the next is a full one
-	number    atomic.Uint64 // last given out here; whoever keeps the guest takes one beside a Void
-	above     uint64        // highest number that the peer has seen
-	room      int64         // that the peer has for a full image; 0: not known
-	listens   bool          // the peer understands Connections
-	unpacks   bool          // and device state that is packed
-	quick     bool          // and pages that are compressed with S2
-	drafts    bool          // and the draft of a full image
-	precopy   bool          // and all of Ready.Precopy
-	displaces bool          // a full image comes in beside the peer's last one
-	needs     int64         // bytes of the full image that is due, once the peer is known to have room
+	root      uint64        // full image that deltas build on; 0 if a full image is next
+	number    atomic.Uint64 // last number issued; atomic because a snapshot may take one during Invalidate
+	above     uint64        // highest sequence that the peer has seen
+	room      int64         // bytes that the peer has for a full image; 0 if unknown
+	listens   bool          // Ready.Listens
+	unpacks   bool          // Ready.Unpacks
+	quick     bool          // Ready.Quick
+	drafts    bool          // Ready.Drafts
+	precopy   bool          // Ready.Precopy
+	displaces bool          // the peer keeps its current image while a new full image arrives
+	needs     int64         // size of the next full image, once it is known to fit on the peer
 	wantFull  bool          // the peer has refused a delta
-	draft     *outflow      // the pre-copy of the next checkpoint; nil: there is none
-	replaces  bool          // the peer still has a draft that was given up
-	idle      *time.Timer   // of the Send under way
+	draft     *outflow      // pre-copy transfer for the next checkpoint; nil if there is none
+	replaces  bool          // the peer still holds abandoned pre-copy data
+	idle      *time.Timer   // progress timeout of the current transfer
 	pays      pays
 	pace      pace
 	progress  progress
 }
 
-// Outgoing is a checkpoint without its RAM, which is in the draft and the buffer.
+// Outgoing describes a checkpoint to send. Its RAM pages are in the buffer or have already been
+// sent by Flush.
 type Outgoing struct {
-	Sequence uint64 // from Number
-	Blob     []byte // device state
-	RunState string // QEMU's word for the guest before the pause
-	Time     int64  // wall clock of the pause, ns since 1970
-	// Connections are those of the guest that are open.
+	Sequence uint64 // from NextSequence
+	Blob     []byte
+	RunState string // QEMU's run state before the pause
+	Time     int64  // wall-clock time of the pause, in Unix nanoseconds
+	// Connections lists the guest's open network connections.
 	Connections []byte
-	// Outdated: the replica does not count, durably, until this one is committed.
+	// Outdated means that the replica is durably outdated until this checkpoint is committed.
 	Outdated bool
-	// Awaited: what the guest has sent waits until the peer has it.
+	// Awaited means that buffered output is waiting for the peer to commit this checkpoint.
 	Awaited bool
-	// Held and Lost: see Begin.
+	// OutputBuffered and ClockLag are sent as Begin.Held and Begin.Lost.
 	Held bool
 	Lost time.Duration
-	// Vouch, if not nil, says at the end whether it may be committed; an error ends the stream.
+	// BeforeCommit, if not nil, is called just before the End frame. An error prevents the commit
+	// and closes the stream.
 	Vouch func() error
-	// Urgent: the guest stands still until it has arrived, so that no rate bounds it.
+	// Urgent means that the guest stays paused until the checkpoint has arrived, so the rate limit
+	// does not apply.
 	Urgent bool
 }
 
-// Sent says what a checkpoint cost.
+// SendStats describes the cost of sending a checkpoint.
 type Sent struct {
 	memory.Summary
 	Full     bool
-	Blob     int           // bytes of device state, as they were sent
+	Blob     int           // size of the device state as sent
 	Duration time.Duration // from the first frame to the Ack
-	Draft    time.Duration // of that, before the pause
-	Out      time.Duration // of that, until the last frame was out
-	Waited   time.Duration // of that, to send no faster than allowed
-	Rate     int64         // bytes of pages that get through in a second; 0: not known
+	Draft    time.Duration // part of Duration before the pause
+	Out      time.Duration // part of Duration until the last frame was written
+	Waited   time.Duration // part of Duration spent in the rate limiter
+	Rate     int64         // throughput in page bytes per second; 0 if unknown
 }
 
 // NewSender returns a sender whose first checkpoint is a full image.
@@ -118,7 +120,7 @@ func NewSender(cfg SenderConfig) (*Sender, error) {
 	return &Sender{cfg: cfg, encoder: encoder, unproved: memory.NewDelta(cfg.Copy.Image().Pages()), pace: pace{rate: cfg.Rate}}, nil
 }
 
-// Attach takes over a new stream and learns where the replica stands.
+// Attach switches the Sender to a new stream and reads the replica's state.
 func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 	s.detach()
 	s.stream = stream
@@ -152,8 +154,8 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 	return ready, nil
 }
 
-// compare finds out what became of the last checkpoint and whether the replica
-// still is what deltas build on.
+// reconcile determines whether the last checkpoint was committed and whether the replica still
+// holds the base for the next delta.
 func (s *Sender) compare(ready Ready) {
 	same := ready.Epoch == s.cfg.Epoch && ready.Memory
 	if ready.Newest == s.cfg.Epoch {
@@ -168,7 +170,8 @@ func (s *Sender) compare(ready Ready) {
 	}
 }
 
-// settle ends the doubt about what was sent.
+// resolvePending records whether the pending checkpoint was committed. If it was not, its pages are
+// sent again.
 func (s *Sender) settle(committed bool) {
 	switch {
 	case committed:
@@ -182,7 +185,8 @@ func (s *Sender) settle(committed bool) {
 	s.pending = Begin{}
 }
 
-// restart makes the next checkpoint a full image. A draft that is open is replaced by the next one.
+// resetToFull makes the next checkpoint a full image. The next pre-copy transfer replaces any open
+// transfer.
 func (s *Sender) restart() {
 	s.cfg.Copy.Restart()
 	s.unproved.Reset()
@@ -190,8 +194,8 @@ func (s *Sender) restart() {
 	s.pending, s.draft, s.root, s.needs = Begin{}, nil, 0, 0
 }
 
-// Number gives the sequence of the next checkpoint; call it before the pause,
-// as it may write to the disk. A number given out is used up.
+// NextSequence issues the sequence number of the next checkpoint. A number is never issued twice.
+// NextSequence may write to disk, so call it before pausing the guest.
 func (s *Sender) Number() (uint64, error) {
 	n, err := s.cfg.Numbers.Next(max(s.number.Load(), s.above))
 	if err != nil {
@@ -209,8 +213,8 @@ func (s *Sender) detach() {
 	}
 }
 
-// Close lets go of the stream, and frees the buffer until there is another. The copy stays with
-// the caller.
+// Close closes the stream and frees the buffer until the next Attach. The caller still owns
+// SenderConfig.Copy.
 func (s *Sender) Close() error {
 	s.detach()
 	buffer := s.cfg.Copy.Buffer()

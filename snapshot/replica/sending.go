@@ -11,10 +11,10 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Send sends the checkpoint that the copy has caught up with, and waits for its Ack. On ErrLink
-// the stream is gone, and whether the checkpoint was committed is not known; on the errors of a
-// refusal the stream is good. errNeedFull: the next one will be a full image. errStale and
-// ErrTaken: there is nothing more to send.
+// Send sends a checkpoint whose pages have all been copied, and waits for the Ack. After ErrLink
+// the stream is closed and it is unknown whether the checkpoint was committed. After a refusal the
+// stream remains usable. errNeedFull makes the next checkpoint a full image. errStaleEpoch and
+// ErrPromoted mean that the replica accepts no more checkpoints.
 func (s *Sender) Send(ctx context.Context, out Outgoing) (sent Sent, err error) {
 	if sent, err = s.send(ctx, out); err != nil {
 		return sent, fmt.Errorf("send checkpoint %d/%d: %w", s.cfg.Epoch, out.Sequence, err)
@@ -22,7 +22,8 @@ func (s *Sender) Send(ctx context.Context, out Outgoing) (sent Sent, err error) 
 	return sent, nil
 }
 
-// watched gives a context that ends when nothing gets out for too long.
+// withIdleTimeout returns a context that is cancelled when the transfer makes no progress for
+// AckTimeout.
 func (s *Sender) watched(ctx context.Context) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	idle := time.AfterFunc(s.cfg.AckTimeout, func() { cancel(context.DeadlineExceeded) })
@@ -30,20 +31,20 @@ func (s *Sender) watched(ctx context.Context) (_ context.Context, end func()) {
 	return ctx, func() { idle.Stop(); cancel(nil) }
 }
 
-// outflow is what has gone out of a checkpoint, and of its draft.
+// transfer accumulates what has been sent for one checkpoint, including its pre-copy data.
 type outflow struct {
 	memory.Summary
 	begin        Begin
 	digest       *memory.Digest
-	bulk         bool          // it holds back for the deltas of other guests
-	urgent       bool          // see Outgoing
-	took, waited time.Duration // the draft
-	rested       time.Time     // when its last part was out
+	bulk         bool          // the transfer yields to other guests' deltas
+	urgent       bool          // see Outgoing.Urgent
+	took, waited time.Duration // duration and rate-limit wait of pre-copy
+	rested       time.Time     // when the last Flush ended
 }
 
 func newOutflow(b Begin) *outflow { return &outflow{begin: b, digest: memory.NewDigest()} }
 
-// header is what a checkpoint and its draft have in common.
+// header returns the Begin fields that a checkpoint shares with its pre-copy data.
 func (s *Sender) header(sequence uint64, outdated bool) Begin {
 	b := Begin{Epoch: s.cfg.Epoch, Sequence: sequence, Base: s.base, Root: s.root, Outdated: outdated, RAMSize: s.cfg.Copy.Image().Size(), Spec: s.cfg.Spec}
 	if s.root == 0 {
@@ -52,7 +53,7 @@ func (s *Sender) header(sequence uint64, outdated bool) Begin {
 	return b
 }
 
-// errIncomplete says that the buffer is of no instant.
+// errIncomplete means that dirty pages remain uncopied, so the buffer is not a consistent state.
 var errIncomplete = errors.New("pages of the guest were not copied")
 
 func (s *Sender) send(ctx context.Context, out Outgoing) (Sent, error) {
@@ -63,7 +64,7 @@ func (s *Sender) send(ctx context.Context, out Outgoing) (Sent, error) {
 		return Sent{}, fmt.Errorf("it is not the number given out last, %d: %w", s.number.Load(), errUsed)
 	case s.cfg.Copy.Pending() > 0:
 		return Sent{}, errIncomplete
-	case s.replaces: // only a draft ends a draft
+	case s.replaces: // only new pre-copy data replaces abandoned pre-copy data
 		if err := s.Flush(ctx, out); err != nil {
 			return Sent{}, err
 		}
@@ -98,7 +99,7 @@ func (s *Sender) send(ctx context.Context, out Outgoing) (Sent, error) {
 		return sent, err
 	}
 	s.settle(err == nil)
-	// A delta may need more room than the image that it would change.
+	// A delta can need more memory on the peer than a full image does.
 	if errors.Is(err, errNeedFull) || errors.Is(err, errNoRoom) && flow.Bytes >= roomEvery {
 		s.wantFull = true
 		s.restart()
@@ -106,7 +107,7 @@ func (s *Sender) send(ctx context.Context, out Outgoing) (Sent, error) {
 	return sent, err
 }
 
-// Tell tells the peer, between two checkpoints, which connections of the guest are open.
+// SendConnections sends the guest's open connections to the peer. Call it between checkpoints.
 func (s *Sender) Tell(ctx context.Context, connections []byte) error {
 	if s.stream == nil || !s.listens {
 		return nil
@@ -122,8 +123,8 @@ func (s *Sender) Tell(ctx context.Context, connections []byte) error {
 	return nil
 }
 
-// offer begins a full image that the peer has no room for and ends it at once: it
-// says so, and may give up what does not count any more.
+// offerEmptyImage begins and immediately ends a full image that does not fit on the peer. The peer
+// replies with a refusal and may discard its outdated image.
 func (s *Sender) offer(b Begin) error {
 	if err := s.stream.Send(KindBegin, b); err != nil {
 		return err
@@ -137,7 +138,7 @@ func (s *Sender) offer(b Begin) error {
 	return fmt.Errorf("an image of which nothing was sent is acknowledged: %w", errProtocol)
 }
 
-// transmit writes the frames of a checkpoint, and says how many bytes its device state took.
+// transmit writes the frames of a checkpoint and returns the size of the device state as sent.
 func (s *Sender) transmit(ctx context.Context, out Outgoing, flow *outflow) (state int, err error) {
 	b := flow.begin
 	if err := s.begin(b); err != nil {
@@ -148,7 +149,7 @@ func (s *Sender) transmit(ctx context.Context, out Outgoing, flow *outflow) (sta
 	}
 	s.progress.pages.Store(s.progress.of.Load())
 	blob, packed := out.Blob, false
-	if s.unpacks { // while the peer takes the pages in
+	if s.unpacks { // compress while the peer processes the pages
 		blob, packed = pack(blob)
 	}
 	for off := 0; off < len(blob); off += blobPart {
@@ -167,7 +168,7 @@ func (s *Sender) transmit(ctx context.Context, out Outgoing, flow *outflow) (sta
 		Pages: flow.Pages, Zeros: flow.Zeros, Checksum: flow.Checksum, BlobSum: blobSum[:], Packed: packed})
 }
 
-// begin writes the first frame of a checkpoint, or of a draft.
+// sendBegin writes the first frame of a checkpoint or of its pre-copy data.
 func (s *Sender) begin(b Begin) error {
 	if b.Base == 0 && s.quick {
 		s.pays.hope()
@@ -176,7 +177,7 @@ func (s *Sender) begin(b Begin) error {
 	return s.stream.Send(KindBegin, b)
 }
 
-// sendPages empties the buffer into the stream.
+// sendPages drains the buffer into the stream.
 func (s *Sender) sendPages(ctx context.Context, flow *outflow) error {
 	b, buffer := flow.begin, s.cfg.Copy.Buffer()
 	s.unproved.Merge(buffer.Pages())
@@ -207,20 +208,20 @@ func (s *Sender) sendPages(ctx context.Context, flow *outflow) error {
 	return err
 }
 
-// compress tells whether to compress the next chunk.
+// shouldCompress reports whether to compress the next chunk.
 func (s *Sender) compress() bool {
 	return s.cfg.compressAlways || s.pays.compress()
 }
 
-// quickly tells whether time counts for more in that than size.
+// useFastCodec reports whether to compress with S2, which favours speed over size.
 func (s *Sender) quickly() bool { return s.quick && !s.pays.slow() }
 
-// refusedError keeps an answer apart from a broken link.
+// refusedError distinguishes a refusal by the peer from a broken link.
 type refusedError struct{ error }
 
 func (e refusedError) Unwrap() error { return e.error }
 
-// answer reads the one reply to an End or a Void.
+// readReply reads the reply to an End or an Invalidation.
 func (s *Sender) answer(want wire.Kind, b Begin) error {
 	kind, body, err := s.stream.Receive()
 	if err != nil {
@@ -249,7 +250,7 @@ func (s *Sender) answer(want wire.Kind, b Begin) error {
 	return fmt.Errorf("kind %d instead of an answer: %w", kind, errProtocol)
 }
 
-// Void tells the replica that nothing sent so far may be resumed.
+// Invalidate tells the replica that no checkpoint sent so far may be resumed.
 func (s *Sender) Void(ctx context.Context, reason string) error {
 	if s.stream == nil {
 		return fmt.Errorf("void the replica's checkpoints: no stream: %w", ErrLink)
@@ -258,7 +259,7 @@ func (s *Sender) Void(ctx context.Context, reason string) error {
 	defer cancel()
 	b := Begin{Epoch: s.cfg.Epoch, Sequence: max(s.number.Load(), s.above)}
 	s.restart()
-	s.replaces = false // the peer drops a draft, whatever it answers
+	s.replaces = false // the peer discards pre-copy data whatever it replies
 	err := s.bounded(ctx, func() error {
 		if err := s.stream.Send(KindVoid, Void{Epoch: b.Epoch, Sequence: b.Sequence, Reason: reason}); err != nil {
 			return err
@@ -271,8 +272,8 @@ func (s *Sender) Void(ctx context.Context, reason string) error {
 	return nil
 }
 
-// bounded does what blocks on the stream. Anything but a refusal leaves the
-// stream in an unknown place: it is closed.
+// withStream runs do, which blocks on the stream, and closes the stream if ctx ends first. Any
+// error other than a refusal also closes the stream, because its protocol state is then unknown.
 func (s *Sender) bounded(ctx context.Context, do func() error) error {
 	stream := s.stream
 	stop := context.AfterFunc(ctx, func() { _ = stream.Close() })
@@ -280,7 +281,7 @@ func (s *Sender) bounded(ctx context.Context, do func() error) error {
 	expired := !stop()
 	var refused refusedError
 	if expired && (err == nil || errors.As(err, &refused)) {
-		s.detach() // answered in the last moment: the answer counts
+		s.detach() // the reply arrived just in time and is still valid
 		return err
 	}
 	if err == nil || errors.As(err, &refused) {

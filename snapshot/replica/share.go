@@ -7,37 +7,35 @@ import (
 )
 
 const (
-	// fullShare is the part of what deltas send that full images may send
-	// besides, as a divisor.
+	// bulkShareDivisor lets full images send one byte for every eight bytes that deltas send.
 	fullShare = 8
-	// mostCredit bounds what full images may catch up on, in bytes: a chunk or
-	// two at a time, so that a delta never waits for more.
+	// maxBulkCredit limits the bytes of credit that full images can accumulate, so that a delta
+	// never waits for more than a chunk or two.
 	mostCredit = 512 << 10
-	// fullPatience is how long a full image waits with a chunk at most; it is
-	// shorter than any timeout of a stream.
+	// maxBulkWait is the longest that a full image waits to send one chunk. It is shorter than
+	// every stream timeout.
 	fullPatience = 500 * time.Millisecond
-	// bulkPages is what makes a delta as good as a full image (64 MiB).
+	// bulkPages is the size (64 MiB) above which a delta is treated like a full image.
 	bulkPages = 16 << 10
 )
 
-// Share is the way to the peer, shared by all senders of a node. While deltas
-// are under way, full images hold back: theirs takes as long as it takes, but a
-// delta that is late is work lost of a guest that was protected. Full images
-// go on at an eighth of the deltas' speed at least. Deltas do not wait for each
-// other; their connections share the link evenly.
+// LinkShare divides the link to the peer among all senders of a node. Full images yield to deltas,
+// because a late delta increases the work that a protected guest would lose in a failover. Full
+// images still get at least an eighth of the deltas' rate. Deltas do not wait for each other; their
+// connections share the link evenly.
 //
-// It is safe for concurrent use. A nil *Share lets everybody through.
+// LinkShare is safe for concurrent use. A nil *LinkShare imposes no limit.
 type Share struct {
 	mu     sync.Mutex
-	deltas int           // under way
-	credit int64         // bytes that full images may send in spite of them
-	news   chan struct{} // closed when one of the two has changed
+	deltas int           // number of deltas in progress
+	credit int64         // bytes that full images may send despite the deltas
+	news   chan struct{} // closed when deltas or credit changes
 }
 
-// NewShare returns a link without traffic.
+// NewLinkShare returns a LinkShare with no transfers in progress.
 func NewShare() *Share { return &Share{news: make(chan struct{})} }
 
-// begin announces a checkpoint; end must follow.
+// begin registers a transfer. The caller must call end afterwards.
 func (s *Share) begin(bulk bool) { s.count(bulk, 1) }
 
 func (s *Share) end(bulk bool) { s.count(bulk, -1) }
@@ -52,13 +50,13 @@ func (s *Share) count(bulk bool, by int) {
 	s.tell()
 }
 
-// tell wakes the full images. The caller holds the lock.
+// notify wakes the waiting full images. The caller holds mu.
 func (s *Share) tell() {
 	close(s.news)
 	s.news = make(chan struct{})
 }
 
-// chunk waits until a chunk of that many bytes may be sent.
+// waitForChunk waits until a chunk of the given size may be sent.
 func (s *Share) chunk(ctx context.Context, bulk bool, bytes int) error {
 	if s == nil {
 		return nil
@@ -87,7 +85,8 @@ func (s *Share) chunk(ctx context.Context, bulk bool, bytes int) error {
 	}
 }
 
-// take lets a chunk of a full image through, or says what to wait for.
+// tryBulk reports whether a chunk of a full image may be sent now. If not, it returns a channel to
+// wait on.
 func (s *Share) take(bytes int64) (free bool, news <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -10,12 +10,11 @@ import (
 	"time"
 )
 
-// pipe is a link that passes a number of bytes a second, one connection's chunk
-// after the other's, as they come.
+// pipe simulates a link of rate bytes per second that carries chunks in order of arrival.
 type pipe struct {
-	turn chan struct{} // a mutex would hold the test's clock
+	turn chan struct{} // a mutex would block synctest's clock
 	rate int
-	full int // bytes of full images
+	full int // bytes sent for full images
 	all  int
 }
 
@@ -29,7 +28,7 @@ func (p *pipe) write(bytes int, full bool) {
 	}
 }
 
-// send is a sender's way through a share and the link.
+// send simulates one transfer through a LinkShare and the link.
 func (p *pipe) send(ctx context.Context, s *Share, bulk bool, bytes int) error {
 	const chunk = 256 << 10
 	s.begin(bulk)
@@ -43,9 +42,9 @@ func (p *pipe) send(ctx context.Context, s *Share, bulk bool, bytes int) error {
 	return ctx.Err()
 }
 
-// Seven guests send 1.5 MiB every second over 16 MiB a second, while the eighth
-// sends a full image: no delta is late by more than the full image's eighth,
-// and the full image uses what is left.
+// TestFullImageDoesNotStarveDeltas has seven guests send 1.5 MiB per second over a 16 MiB/s link
+// while another guest sends a full image. The full image must delay no delta by more than its
+// eighth, and must use the remaining bandwidth.
 func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 	for _, share := range []bool{false, true} {
 		t.Run(fmt.Sprintf("share=%v", share), func(t *testing.T) {
@@ -58,7 +57,7 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 				defer cancel()
 				p := &pipe{turn: make(chan struct{}, 1), rate: 16 << 20}
 				var guests sync.WaitGroup
-				for range 4 { // as many connections' worth as one has buffers
+				for range 4 { // four senders simulate the buffering of one connection
 					guests.Go(func() {
 						for ctx.Err() == nil {
 							_ = p.send(ctx, s, true, 64<<20)
@@ -83,9 +82,9 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 				}
 				guests.Wait()
 				t.Logf("%d deltas, the slowest %v; %.0f %% of %d MiB were full images'", deltas, worst, 100*float64(p.full)/float64(p.all), p.all>>20)
-				// The seven deltas themselves, an eighth more, what is left of the
-				// eighth before, and two chunks of each full image: one under way, and
-				// one that has waited for fullPatience, for a delta takes longer.
+				// The limit covers the seven deltas, the full images' eighth, leftover credit, and
+				// two chunks per full image: one in flight, and one released by maxBulkWait, which
+				// is shorter than a delta.
 				bytes := 7*1536<<10*9/8 + mostCredit + 4*2*256<<10
 				if bound := time.Duration(bytes) * time.Second / time.Duration(p.rate); share != (worst <= bound) {
 					t.Errorf("the slowest delta took %v, %v is the bound", worst, bound)
@@ -98,8 +97,8 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 	}
 }
 
-// Deltas that never end do not stop a full image, and neither does one that
-// hangs.
+// TestFullImageGetsAnEighth checks that neither continuous deltas nor a hung delta can stop a full
+// image.
 func TestFullImageGetsAnEighth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewShare()

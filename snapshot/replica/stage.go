@@ -13,20 +13,20 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// staged is a checkpoint on its way in. Nothing of it counts until commit. One
-// goroutine, the receiver's, owns it.
+// staged is a checkpoint that is being received. It has no effect until it is committed. The
+// receiver's goroutine owns it.
 type staged struct {
 	files   files
 	begin   Begin
-	loads   uint64        // Replica.loads when it was begun
-	ram     *ramFile      // the image: a new one for a full checkpoint
+	loads   uint64        // Replica.loads when staging started
+	ram     *ramFile      // the RAM image; a new file for a full image
 	delta   *durable.File // chunks of a delta; nil for a full image
-	path    string        // of what has to go if this is discarded
-	room    func() int64  // Config.Room
+	path    string        // file to remove if the checkpoint is discarded
+	room    func() int64  // Config.SpareMemory
 	decoder *memory.Decoder
 	digest  *memory.Digest
 	buf     []byte
-	runs    []memory.Run // of a delta: what it overwrites
+	runs    []memory.Run // pages that a delta overwrites
 
 	chunks, pages, zeros uint64
 	bytes                int64
@@ -34,14 +34,14 @@ type staged struct {
 	kept                 bool
 }
 
-// addChunk verifies a chunk completely and stages it. For a delta, memory for
-// its pages is reserved now: after the commit point nothing may run out.
+// addChunk fully verifies a chunk and stages it. For a delta it also reserves memory for the pages,
+// because an allocation must not fail after the commit point.
 func (s *staged) addChunk(m *Chunk) error {
 	if m.Index != s.chunks {
 		return fmt.Errorf("chunk %d of checkpoint %d/%d where %d was due: %w", m.Index, m.Epoch, m.Sequence, s.chunks, errProtocol)
 	}
 	chunk := memory.Chunk(m.Data)
-	var image memory.Target // a new one, which counts for nothing before the commit
+	var image memory.Target // a full image is written directly, since its file is unused before the commit
 	if s.delta == nil {
 		image = s.ram
 	}
@@ -78,11 +78,11 @@ func (s *staged) addChunk(m *Chunk) error {
 	return nil
 }
 
-// roomEvery is after how many bytes of a delta the host's free memory is checked again.
+// memoryCheckBytes is the number of delta bytes between two checks of the host's free memory.
 const roomEvery = 64 << 20
 
-// checkSize bounds what is staged. The draft of a full image is written in place, so any number of
-// passes fit.
+// checkSize limits the amount of staged data. The pre-copy data of a full image is written in
+// place, so it may have any number of passes.
 func (s *staged) checkSize(added int64) error {
 	switch {
 	case s.delta == nil && s.begin.Draft:
@@ -105,9 +105,9 @@ func (s *staged) addBlob(m *Blob) error {
 	return nil
 }
 
-// verify compares what arrived with what the sender says it sent.
+// verify checks the received data against the totals and checksums in end.
 func (s *staged) verify(end *End) error {
-	if s.delta == nil && end.Chunks == 0 && len(end.BlobSum) == 0 { // see offer
+	if s.delta == nil && end.Chunks == 0 && len(end.BlobSum) == 0 { // see offerEmptyImage
 		return fmt.Errorf("%w when its sender asked; there is some by this time", errNoRoom)
 	}
 	if end.Chunks != s.chunks || end.Pages != s.pages || end.Zeros != s.zeros || end.Checksum != s.digest.Sum() {
@@ -127,8 +127,8 @@ func (s *staged) verify(end *End) error {
 	return nil
 }
 
-// discard closes everything and, unless the checkpoint was committed, removes
-// the staged file. It may be called more than once.
+// discard closes the files and, unless the checkpoint was committed, removes the staged file. It
+// may be called more than once.
 func (s *staged) discard() error {
 	if s.decoder == nil {
 		return nil
@@ -145,12 +145,12 @@ func (s *staged) discard() error {
 	return err
 }
 
-// framed is a chunk as it stands in a file.
+// appendFramed appends a chunk to buf in the length-prefixed format of a delta file.
 func framed(buf []byte, chunk memory.Chunk) []byte {
 	return append(binary.LittleEndian.AppendUint32(buf, uint32(len(chunk))), chunk...)
 }
 
-// eachChunk reads a staged delta.
+// eachChunk calls use for each chunk of a staged delta.
 func eachChunk(delta io.Reader, use func(memory.Chunk) error) error {
 	in := bufio.NewReaderSize(delta, 64<<10)
 	buf := make([]byte, memory.MaxChunk)
@@ -174,7 +174,7 @@ func eachChunk(delta io.Reader, use func(memory.Chunk) error) error {
 	}
 }
 
-// checkDelta compares a staged delta that another process left with the record.
+// checkDelta verifies a delta file, possibly left by another process, against its record.
 func checkDelta(delta io.ReadSeeker, c *commit) error {
 	decoder, err := memory.NewDecoder(c.pages())
 	if err != nil {
@@ -198,7 +198,7 @@ func checkDelta(delta io.ReadSeeker, c *commit) error {
 	return nil
 }
 
-// applyDelta writes a verified delta to the image, from its beginning.
+// applyDelta writes a verified delta to the image, starting from the delta's first chunk.
 func applyDelta(delta io.ReadSeeker, decoder *memory.Decoder, target memory.Target) error {
 	if _, err := delta.Seek(0, io.SeekStart); err != nil {
 		return fmt.Errorf("read staged delta: %w", err)

@@ -9,25 +9,25 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// Status is where a replica stands.
+// Status describes a replica and its committed checkpoint.
 type Status struct {
-	Floor    uint64 // epochs below are refused
-	Epoch    uint64 // of the committed checkpoint
-	Sequence uint64 // of the committed checkpoint, 0 if there is none
-	Root     uint64 // sequence of the full image it started from
-	Time     int64  // wall clock of its pause, ns since 1970
-	RunState string // of the guest before that pause
-	Memory   bool   // its RAM is here
-	Complete bool   // it can be taken over
-	Void     string // why there is none, after Void
-	RAMPath  string // its RAM file; changes with every full image
-	Coming   string // that of an image on its way in whose place nothing counts; see Expect
+	Floor    uint64 // lower epochs are refused
+	Epoch    uint64 // epoch of the committed checkpoint
+	Sequence uint64 // sequence of the committed checkpoint; 0 if there is none
+	Root     uint64 // sequence of the full image that the checkpoint builds on
+	Time     int64  // wall-clock time of the pause, in Unix nanoseconds
+	RunState string // QEMU's run state before the pause
+	Memory   bool   // the checkpoint's RAM is available
+	Complete bool   // the guest can be resumed from the checkpoint
+	Void     string // why there is no checkpoint, after Invalidate
+	RAMPath  string // the checkpoint's RAM file; changes with every full image
+	Coming   string // RAM file of an incoming image, if no valid image exists; see PrepareRAMFile
 	RAMSize  int64  // bytes
-	Bytes    int64  // memory taken by the RAM file
-	Blob     int    // bytes of device state
+	Bytes    int64  // memory allocated to the RAM file
+	Blob     int    // size of the device state
 }
 
-// Status waits for a commit under way.
+// Status returns the replica's status. It waits for a commit in progress to finish.
 func (r *Replica) Status(ctx context.Context) (Status, error) {
 	if err := r.acquire(ctx); err != nil {
 		return Status{}, fmt.Errorf("status of the replica of %s: %w", r.cfg.Name, err)

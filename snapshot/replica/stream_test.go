@@ -57,8 +57,8 @@ func dialReady(t *testing.T, r *Replica) (*link, <-chan error) {
 	return l, done
 }
 
-// A sender that comes back while its old stream is still open wins; what the
-// old one had staged is refused.
+// TestNewStreamSupersedesOld checks that a sender can reconnect while its old stream is still open,
+// and that the old stream's staged checkpoint is refused.
 func TestNewStreamBesideTheOld(t *testing.T) {
 	cfg := peerIn(t, t.TempDir())
 	src := newSource(t, 2, 3, cfg.Disks.(testDisks))
@@ -86,8 +86,8 @@ func TestNewStreamBesideTheOld(t *testing.T) {
 	}
 }
 
-// A takeover right after a commit that failed half-way through the RAM image
-// finishes that commit first.
+// TestPromoteAfterAFailedApply checks that Promote first completes a commit that failed while
+// applying its delta.
 func TestTakeOverAfterAFailedApply(t *testing.T) {
 	cfg, armed := peerIn(t, t.TempDir()), false
 	cfg.before = func(change, _ string) error {
@@ -115,8 +115,8 @@ func TestTakeOverAfterAFailedApply(t *testing.T) {
 	}
 }
 
-// Recovering from a failed write sweeps away what another stream has staged:
-// that checkpoint must not be committed without its file.
+// TestSweptStageIsNotCommitted checks that a checkpoint is refused if recovery from a failed write
+// has removed its staged file.
 func TestSweptStageIsNotCommitted(t *testing.T) {
 	cfg, armed := peerIn(t, t.TempDir()), false
 	cfg.before = func(change, _ string) error {
@@ -132,14 +132,14 @@ func TestSweptStageIsNotCommitted(t *testing.T) {
 	if err := l.Send(KindBegin, Begin{Epoch: 3, Sequence: 5, Root: 5, RAMSize: ramPages * memory.PageSize}); err != nil {
 		t.Fatal(err)
 	}
-	if err := l.Send(KindBlob, Blob{Epoch: 3, Sequence: 5}); err != nil { // the Begin has been handled
+	if err := l.Send(KindBlob, Blob{Epoch: 3, Sequence: 5}); err != nil { // proves that the Begin was handled
 		t.Fatal(err)
 	}
 	armed = true
 	if err := r.Void(t.Context(), 3, 2, "off"); err == nil || armed {
 		t.Fatal("the void did not fail")
 	}
-	_, _ = dialReady(t, r) // loads the record again
+	_, _ = dialReady(t, r) // reloads the record
 	src.disks.at(t, 5)
 	if err := l.Send(KindEnd, End{Epoch: 3, Sequence: 5, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}); err != nil {
 		t.Fatal(err)
@@ -154,7 +154,7 @@ func TestSweptStageIsNotCommitted(t *testing.T) {
 
 var emptySum = []byte("\xe3\xb0\xc4\x42\x98\xfc\x1c\x14\x9a\xfb\xf4\xc8\x99\x6f\xb9\x24\x27\xae\x41\xe4\x64\x9b\x93\x4c\xa4\x95\x99\x1b\x78\x52\xb8\x55")
 
-// A peer that says nothing costs the bound, not for ever.
+// TestSilentPeer checks that Attach and Send time out if the peer never answers.
 func TestSilentPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newSource(t, 1, 1, testDisks{dir: t.TempDir()})
@@ -210,7 +210,7 @@ func TestCounterNeverRepeats(t *testing.T) {
 			for i := range uint64(3) {
 				n, err := c.Next(i * 5000)
 				if err != nil {
-					break // crashed
+					break // simulated crash
 				}
 				if n <= last || n <= i*5000 {
 					t.Fatalf("%d after %d", n, last)
@@ -288,7 +288,8 @@ func FuzzRecord(f *testing.F) {
 	})
 }
 
-// script is a Stream that plays frames: u8 kind, u16 length, body.
+// script is a Stream that replays frames, each encoded as a uint8 kind, a uint16 length and the
+// body.
 type script struct{ data []byte }
 
 func (s *script) Send(wire.Kind, any) error { return nil }
@@ -304,9 +305,8 @@ func (s *script) Receive() (wire.Kind, []byte, error) {
 	return kind, body, nil
 }
 
-// FuzzReceiver plays any frames to a replica. It must not crash, and afterwards
-// an honest sender must be able to go on, unless the frames were themselves a
-// later checkpoint or a void.
+// FuzzReceiver sends arbitrary frames to a replica. The replica must not crash, must leave no
+// staged files behind, and may report only a valid checkpoint.
 func FuzzReceiver(f *testing.F) {
 	play := func(frames ...any) []byte {
 		var out []byte

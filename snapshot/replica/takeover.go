@@ -12,26 +12,26 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// Checkpoint is what a guest is resumed from.
+// Checkpoint is the state from which a guest is resumed.
 type Checkpoint struct {
-	Epoch     uint64   // the new owner's
-	From      uint64   // epoch in which the checkpoint was made
-	Sequence  uint64   // of the checkpoint
-	RAMPath   string   // RAM file, not to be written before Activate
-	RAMSize   int64    // bytes
-	Blob      []byte   // device state
-	DiskPaths []string // images, rolled back and closed by Activate
-	RunState  string   // QEMU's word: a guest paused by its user stays paused
-	Time      int64    // wall clock of the pause, ns since 1970
-	Spec      []byte   // hash of the spec that Blob belongs to
+	Epoch     uint64 // the new owner's epoch
+	From      uint64 // epoch in which the checkpoint was taken
+	Sequence  uint64
+	RAMPath   string // RAM file; must not be written before Activate
+	RAMSize   int64  // bytes
+	Blob      []byte
+	DiskPaths []string // disk images; Activate rolls them back and closes them
+	RunState  string   // QEMU's run state; a guest paused by the user stays paused
+	Time      int64    // wall-clock time of the pause, in Unix nanoseconds
+	Spec      []byte   // hash of the spec that the device state belongs to
 
-	Connections []byte        // of the guest that were open then, or since; empty: none is known
-	Held        bool          // see Begin
-	Lost        time.Duration // see Begin
+	Connections []byte        // connections open at the checkpoint or since; empty if none are known
+	Held        bool          // see Begin.Held
+	Lost        time.Duration // see Begin.Lost
 }
 
-// Fence refuses all epochs below epoch from now on, durably. A commit that had
-// begun to write its record ends first; a checkpoint still coming in is lost.
+// Fence durably refuses all epochs below epoch. A commit that has started to write its record
+// completes first. A checkpoint that is still being received is lost.
 func (r *Replica) Fence(ctx context.Context, epoch uint64) error {
 	if err := r.fence(ctx, epoch); err != nil {
 		return fmt.Errorf("fence the replica of %s at epoch %d: %w", r.cfg.Name, epoch, err)
@@ -40,7 +40,7 @@ func (r *Replica) Fence(ctx context.Context, epoch uint64) error {
 	return nil
 }
 
-// fence leaves the commit lock with the caller if it succeeds.
+// fence implements Fence. On success it returns with the commit lock held.
 func (r *Replica) fence(ctx context.Context, epoch uint64) error {
 	if floor := r.floor.Load(); epoch < floor {
 		return fmt.Errorf("the replica is at epoch %d: %w", floor, errStale)
@@ -68,7 +68,8 @@ func (r *Replica) fenceLocked(epoch uint64) error {
 	return r.store(&next)
 }
 
-// store makes next the record, durably. The caller holds the commit lock.
+// store durably writes next as the record, if next raises the floor or changes Rolling. The caller
+// holds the commit lock.
 func (r *Replica) store(next *record) error {
 	if r.rec.Floor >= next.Floor && r.rec.Rolling == next.Rolling {
 		return nil
@@ -83,12 +84,14 @@ func (r *Replica) store(next *record) error {
 	return nil
 }
 
-// TakeOver ends the replica's life as one: it fences older epochs and returns
-// what to resume. The disks stay as the last write left them until Activate: if
-// the checkpoint cannot be loaded, they are the newest to boot from. newEpoch
-// must be higher than the checkpoint's. After a failure or a crash it may be
-// called again, with the same epoch or a higher one, until Activate. On ErrVoid,
-// ErrNoCheckpoint and ErrMemoryAbsent the old epochs are fenced all the same.
+// Promote ends replication for a failover or switchover. It fences older epochs and returns the
+// checkpoint to resume. newEpoch must be higher than the checkpoint's epoch. The disks keep their
+// last write until Activate, so the guest can still boot from its newest data if the checkpoint
+// cannot be loaded.
+//
+// Until Activate, Promote may be retried after a failure or crash, with the same or a higher epoch.
+// The older epochs are fenced even if Promote returns ErrInvalidated, ErrNoCheckpoint or
+// ErrMemoryAbsent.
 func (r *Replica) TakeOver(ctx context.Context, newEpoch uint64) (Checkpoint, error) {
 	if err := r.fence(ctx, newEpoch); err != nil {
 		return Checkpoint{}, fmt.Errorf("take over %s at epoch %d: %w", r.cfg.Name, newEpoch, err)
@@ -106,8 +109,8 @@ func (r *Replica) TakeOver(ctx context.Context, newEpoch uint64) (Checkpoint, er
 		Connections: slices.Concat(c.Begin.Connections, r.connections), Held: c.Begin.Held, Lost: c.Begin.Lost}, nil
 }
 
-// resumable gives the checkpoint if everything of it is here. The record's
-// checksum covers the device state.
+// resumable returns the committed checkpoint if all of its parts are available. The record's
+// checksum has already verified the device state.
 func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 	c := r.rec.Commit
 	switch {
@@ -128,12 +131,11 @@ func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 	return c, ram.Close()
 }
 
-// Activate is to be called after TakeOver, right before the guest runs: it rolls
-// the disks back to the checkpoint and lets go of them, so whoever has them open
-// must not have read them yet, and from then on its RAM is no longer the
-// checkpoint's. It gives the RAM file the
-// name of a running guest's, RAMDir/Name.ram, which it returns; a QEMU that
-// has the file open does not notice. No later TakeOver will offer it.
+// Activate must be called after Promote, immediately before the guest runs. It rolls the disks back
+// to the checkpoint and releases them, so a process that has the disks open must not have read them
+// yet. It renames the RAM file to RAMDir/Name.ram, the name for a running guest, and returns that
+// path. A QEMU that has the file open is unaffected. The RAM then no longer holds the checkpoint,
+// and no later Promote offers it.
 func (r *Replica) Activate(ctx context.Context) (string, error) {
 	if err := r.acquire(ctx); err != nil {
 		return "", fmt.Errorf("activate %s: %w", r.cfg.Name, err)
@@ -154,7 +156,7 @@ func (r *Replica) Activate(ctx context.Context) (string, error) {
 	return path, nil
 }
 
-// rollBack makes the disks the checkpoint's and lets go of them.
+// rollBack rolls the disks back to the checkpoint and releases them.
 func (r *Replica) rollBack() error {
 	if r.rolled {
 		return nil
@@ -170,11 +172,10 @@ func (r *Replica) rollBack() error {
 	return nil
 }
 
-// rollTo brings all disks back to a checkpoint. A power cut in it must not leave
-// some of the disks, or parts of one, as they were: the undo logs are durable
-// first, then the word that they are to be undone, and only then does the first
-// disk change. The word is taken back before anybody runs the guest: what it
-// writes is never rolled back.
+// rollTo rolls all disks back to a checkpoint. A power cut must not leave the rollback partly done,
+// so rollTo first makes the undo logs durable, then records the intent in record.Rolling, and only
+// then changes a disk. It clears the intent before the guest runs, so the guest's new writes are
+// never rolled back.
 func (r *Replica) rollTo(sequence uint64) error {
 	say := func(rolling uint64) error {
 		next := *r.rec
@@ -187,7 +188,7 @@ func (r *Replica) rollTo(sequence uint64) error {
 	return say(0)
 }
 
-// rollOn finishes a rollback that was cut off.
+// resumeRollback completes an interrupted rollback.
 func (r *Replica) rollOn() error {
 	if r.rec.Rolling == 0 || r.rolled {
 		return nil
@@ -198,9 +199,9 @@ func (r *Replica) rollOn() error {
 	return nil
 }
 
-// Void makes every checkpoint up to (epoch, sequence) unusable, durably: the
-// guest was ended on purpose and must not come back. A newer checkpoint, of a
-// guest started since, stays.
+// Invalidate durably makes every checkpoint up to (epoch, sequence) unusable, because the guest was
+// stopped deliberately and must not be resumed. A newer checkpoint, from a later start of the
+// guest, remains valid.
 func (r *Replica) Void(ctx context.Context, epoch, sequence uint64, reason string) error {
 	if err := r.acquire(ctx); err != nil {
 		return fmt.Errorf("void checkpoints of %s: %w", r.cfg.Name, err)
@@ -248,8 +249,8 @@ func (r *Replica) void(epoch, sequence uint64, reason string) error {
 	return nil
 }
 
-// Remove deletes the replica of a guest that is gone, for good: its record and
-// its RAM files, not its disks. The replica must be closed.
+// Remove permanently deletes the record and RAM files of a deleted guest's replica, but not its
+// disks. The replica must be closed.
 func Remove(cfg Config) error {
 	flock, err := lockDir(cfg.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
