@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestAlerts has Prometheus' own tool play the alert rules.
+// TestAlerts runs the unit tests of the alert rules with promtool.
 func TestAlerts(t *testing.T) {
 	tool, err := exec.LookPath("promtool")
 	if err != nil {
@@ -20,7 +20,8 @@ func TestAlerts(t *testing.T) {
 	}
 }
 
-// TestMetricsAreThere: rules and dashboard ask for nothing that no node tells.
+// TestReferencedMetricsExist proves that the alert rules, the dashboard and the documentation refer
+// only to metrics that a node exports.
 func TestMetricsAreThere(t *testing.T) {
 	source, err := os.ReadFile("../../node/metrics/collect.go")
 	if err != nil {
@@ -37,9 +38,9 @@ func TestMetricsAreThere(t *testing.T) {
 		}
 		for _, found := range name.FindAllString(string(data), -1) {
 			word := strings.TrimPrefix(found, "vmctl_")
-			word = strings.TrimPrefix(strings.TrimPrefix(word, "host_network"), "guest_network") // one function tells both
+			word = strings.TrimPrefix(strings.TrimPrefix(word, "host_network"), "guest_network") // one function emits both families
 			if strings.HasSuffix(word, "_") || word == "" {
-				continue // many at once, as vmctl_guest_disk_*
+				continue // a wildcard such as vmctl_guest_disk_*
 			}
 			if !strings.Contains(string(source), word+`"`) {
 				t.Errorf("%s names %s, which no node tells", file, found)

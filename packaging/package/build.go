@@ -14,22 +14,22 @@ import (
 	"time"
 )
 
-// Options of a build.
+// Options configures Build.
 type Options struct {
-	Root    string    // the module's directory
-	Version string    // as `git describe` words it; empty: ask git
-	Out     string    // directory of the packages, made if need be
-	Log     io.Writer // progress for people; nil: none
+	Root    string    // module root directory
+	Version string    // in `git describe` format; if empty, git is asked
+	Out     string    // output directory, created if necessary
+	Log     io.Writer // receives progress messages; may be nil
 }
 
-// Packages are the files that were built.
+// Packages holds the paths and versions of the built packages.
 type Packages struct {
 	Deb, RPM string
-	Program  string // the version that `vmctl --version` says
-	Version  string // that of the packages
+	Program  string // the version that `vmctl --version` prints
+	Version  string // the package version
 }
 
-// copied are the files that go into the packages as they are in the sources.
+// verbatimFiles lists the source files that are copied to the staging directory unchanged.
 var copied = []string{
 	"LICENSE",
 	"packaging/systemd/vmctl.service", "packaging/systemd/vmctl-witness.service",
@@ -41,8 +41,8 @@ var copied = []string{
 	"packaging/package/nfpm.yaml",
 }
 
-// Build compiles the program and packs it. It needs Go, at its first use the
-// network (for nfpm), and to make a guess of the version and its date, git.
+// Build compiles vmctl and builds both packages. It needs Go, network access on first use to
+// install nfpm, and git to derive a default version and date.
 func Build(ctx context.Context, o Options) (Packages, error) {
 	if o.Log == nil {
 		o.Log = io.Discard
@@ -74,7 +74,7 @@ func Build(ctx context.Context, o Options) (Packages, error) {
 	return p, pack(ctx, o, stage, date, p)
 }
 
-// fill puts everything that nfpm.yaml names into the stage.
+// populateStage creates every file that nfpm.yaml refers to in the staging directory.
 func fill(ctx context.Context, o Options, stage string, date time.Time) error {
 	for _, name := range copied {
 		data, err := os.ReadFile(filepath.Join(o.Root, name))
@@ -97,7 +97,7 @@ func fill(ctx context.Context, o Options, stage string, date time.Time) error {
 		return err
 	}
 	var packed bytes.Buffer
-	z, _ := gzip.NewWriterLevel(&packed, gzip.BestCompression) // has no name and no time
+	z, _ := gzip.NewWriterLevel(&packed, gzip.BestCompression) // the gzip header has no name or timestamp
 	_, _ = z.Write(page)
 	_ = z.Close()
 	if err := os.WriteFile(filepath.Join(stage, "vmctl.8.gz"), packed.Bytes(), 0o644); err != nil {
@@ -113,15 +113,15 @@ func fill(ctx context.Context, o Options, stage string, date time.Time) error {
 	return nil
 }
 
-// target makes `go` build and list for the packages' machine.
+// targetEnv makes go build and go list use the packages' target platform.
 var target = []string{"CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64", "GOAMD64=v1", "GOFLAGS="}
 
-// undebugged makes the compiler write nothing for debuggers, as the Makefile does:
-// it would be stripped.
+// noDWARFFlag turns off debug information, as the Makefile does, because the linker would strip it
+// anyway.
 const undebugged = "-gcflags=all=-dwarf=false"
 
 func compile(ctx context.Context, o Options, program string) error {
-	// Without -buildvcs=false, a file that git does not know would change the bytes.
+	// Without -buildvcs=false, an untracked file would change the binary.
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-buildvcs=false", undebugged,
 		"-ldflags", "-s -w -X vmctl/node/cli.version="+o.Version, "-o", program, ".")
 	cmd.Dir = o.Root

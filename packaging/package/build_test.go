@@ -20,8 +20,8 @@ const (
 	mostBytes   = 50 << 20
 )
 
-// build is what all tests look at: packages of a copy of the sources (which
-// nobody changes), and the .deb unpacked.
+// build is the fixture that all tests share: the packages built from a private copy of the sources,
+// so that concurrent edits have no effect, and the extracted .deb.
 type build struct {
 	Packages
 	sources, tree, control string
@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 	if scratch, err = os.MkdirTemp("", "vmctl-package-test"); err != nil {
 		panic(err)
 	}
-	// For the compiler, as in the Makefile.
+	// Use the same GC settings for the compiler as the Makefile.
 	os.Setenv("GOGC", "off")
 	os.Setenv("GOMEMLIMIT", "1GiB")
 	code := m.Run()
@@ -80,7 +80,8 @@ func buildOnce() (b build, err error) {
 	return b, nil
 }
 
-// copySources copies what git knows or would, and lends the cache of nfpm.
+// copySources copies the files that git tracks or does not ignore, and links the repository's
+// .cache so that nfpm is reused.
 func copySources(repository, from, to string) error {
 	cache := filepath.Join(repository, ".cache")
 	if err := os.MkdirAll(cache, 0o755); err != nil {
@@ -96,7 +97,8 @@ func copySources(repository, from, to string) error {
 	return nil
 }
 
-// The same sources elsewhere, at another time, in another mood of the shell.
+// TestBuildIsReproducible proves that the same sources produce identical packages in another
+// directory, at another time, and with a different environment and umask.
 func TestBuildIsReproducible(t *testing.T) {
 	first := built(t)
 	root, err := FindRoot()

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// wanted is everything in both packages, and its mode.
+// commonFiles maps the paths in both packages, except for docs/*.md, to their modes.
 var wanted = map[string]string{
 	"/etc/needrestart/conf.d/vmctl.conf":            "-rw-r--r--",
 	"/etc/vmctl/":                                   "drwxr-xr-x",
@@ -33,7 +33,7 @@ var wanted = map[string]string{
 	"/usr/share/vmctl/vmctl.yaml":                   "-rw-r--r--",
 }
 
-// everything is wanted and the pages that the sources have.
+// expectedFiles returns commonFiles plus the documentation files in the sources.
 func everything(t *testing.T) map[string]string {
 	t.Helper()
 	pages, err := filepath.Glob(filepath.Join(built(t).sources, "docs", "*.md"))
@@ -47,7 +47,7 @@ func everything(t *testing.T) map[string]string {
 	return want
 }
 
-// shared are directories of the system, which only a .deb lists.
+// systemDirs lists the system directories that only the .deb includes.
 var shared = []string{
 	"/etc/", "/etc/needrestart/", "/etc/needrestart/conf.d/", "/usr/", "/usr/bin/", "/usr/lib/", "/usr/lib/systemd/", "/usr/lib/systemd/system/", "/usr/share/",
 	"/usr/share/bash-completion/", "/usr/share/bash-completion/completions/", "/usr/share/doc/", "/usr/share/man/", "/usr/share/man/man8/",

@@ -1,11 +1,13 @@
-// Package packages builds the .deb and the .rpm: the static program, its units,
-// configuration, manual page, completion and licences.
+// Package packages builds the .deb and .rpm packages, which contain the static binary, systemd
+// units, configuration, manual page, shell completion and licences.
 //
-// It must not know what vmctl does; the manual's commands come from the program's
-// own --help. What goes where stands in nfpm.yaml; nfpm itself is fetched once at a
-// fixed version, outside the module's dependencies.
+// The package must not know what vmctl does: the manual page's command reference is generated from
+// the binary's --help output. nfpm.yaml defines the file layout. nfpm itself is installed once, at
+// a pinned version, and is not a dependency of the module.
 //
-// Invariants: the same commit, version and Go give the same bytes, whatever the
-// directory, umask or time (tests build twice). No script uses the network, starts
-// what did not run, stops guests or deletes what may be a guest's disk.
+// Invariants:
+//   - Builds are reproducible. The same commit, version and Go toolchain produce the same bytes
+//     regardless of directory, umask or time; the tests build twice to check this.
+//   - No maintainer script uses the network, starts a service that was not running, kills guests,
+//     or deletes anything that may be a guest's disk.
 package packages

@@ -7,10 +7,11 @@ import (
 	"testing"
 )
 
-// unpacked is a package for Debian: its files, and what dpkg does with them.
+// unpacked holds the directories of an extracted .deb's data and control files.
 type unpacked struct{ tree, control string }
 
-// says whether a file of the package has a word. One that is not there has none.
+// contains reports whether a data or control file of the package contains text. It returns false
+// for a missing file.
 func (u unpacked) says(path, word string) bool {
 	for _, dir := range []string{u.tree, u.control} {
 		if data, err := os.ReadFile(filepath.Join(dir, path)); err == nil && strings.Contains(string(data), word) {
@@ -20,8 +21,8 @@ func (u unpacked) says(path, word string) bool {
 	return false
 }
 
-// TestFaultsOfTheRelease: what was wrong with the released package is wrong in it, and right
-// in this one.
+// TestReleaseDefectsAreFixed proves that each known packaging defect is present in the released
+// package and absent from the current one.
 func TestFaultsOfTheRelease(t *testing.T) {
 	released, b := releasedPackages(t), built(t)
 	old := unpacked{filepath.Join(t.TempDir(), "tree"), filepath.Join(t.TempDir(), "control")}

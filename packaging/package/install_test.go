@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// host is a throwaway root directory with a shell and a systemctl that only
-// notes what it was asked; dpkg installs into it and runs the scripts inside.
+// host is a temporary root directory with a shell and a fake systemctl that records its calls. dpkg
+// installs into the directory and runs the maintainer scripts chrooted to it.
 type host struct{ root string }
 
 func newHost(t *testing.T, systemd bool) host {
@@ -37,10 +37,11 @@ func newHost(t *testing.T, systemd bool) host {
 			t.Fatal(err)
 		}
 	}
-	h.write(t, "bin/sleep", "#!/bin/sh\nbusybox usleep 200000\n", 0o755) // whatever it is told
-	// Stands in for the program, which would miss a whole host here: it finds a /mistake.
-	// With an /agent there is one, which empties the host when it is told to; where it is
-	// /slow, the last process of a guest ends after that.
+	h.write(t, "bin/sleep", "#!/bin/sh\nbusybox usleep 200000\n", 0o755) // ignores its argument
+	// A fake vmctl, because the real one needs a complete host. Marker files control it:
+	//   - /mistake makes `vmctl doctor` fail.
+	//   - /agent simulates a running agent, which drains the host on `vmctl node shutdown`.
+	//   - /slow makes the last guest process exit only after that command returns.
 	h.write(t, "bin/vmctl", `#!/bin/sh
 case "$*" in
 "doctor --config /etc/vmctl/vmctl.yaml") [ ! -e /mistake ]; exit;;
@@ -52,7 +53,7 @@ case "$2" in shutdown) if [ -e /slow ]; then (busybox usleep 300000; rm /proc/*/
 	h.mkdir(t, "etc/vmctl")
 	h.mkdir(t, "usr/share/vmctl")
 	h.write(t, "usr/share/vmctl/vmctl.yaml", "", 0o644)
-	// /enabled is what systemd would know, /broken makes a restart fail.
+	// In the fake systemctl, /enabled marks the units as enabled and /broken makes a restart fail.
 	h.write(t, "bin/systemctl", "#!/bin/sh\necho \"$*\" >>/calls\n"+
 		"case \"$1\" in is-enabled) [ -e /enabled ];; try-restart) [ ! -e /broken ];; esac\n", 0o755)
 	return h
@@ -77,7 +78,7 @@ func (h host) exists(name string) bool {
 	return err == nil
 }
 
-// calls returns, and forgets, what systemctl was asked.
+// calls returns and clears the recorded calls of the fake systemctl and vmctl.
 func (h host) calls() string {
 	file := filepath.Join(h.root, "calls")
 	data, _ := os.ReadFile(file)
@@ -102,8 +103,8 @@ func (h host) tryDpkg(args ...string) (said string, _ error) {
 	return string(out), err
 }
 
-// script runs one script inside, with the words a package manager gives it, and says
-// whether it succeeded.
+// script runs a maintainer script in the chroot with the arguments that a package manager would
+// pass. It returns the script's output and whether the script succeeded.
 func (h host) script(t *testing.T, text string, words ...string) (said string, done bool) {
 	t.Helper()
 	h.write(t, "tmp/script", text, 0o755)
@@ -176,7 +177,8 @@ func TestInstallUpgradeRemovePurge(t *testing.T) {
 	}
 }
 
-// An image is built without systemd running: nothing is asked of it.
+// TestInstallIntoImage proves that the scripts do not call systemctl when systemd is not running,
+// as during an image build.
 func TestInstallIntoImage(t *testing.T) {
 	b := built(t)
 	h := newHost(t, false)
@@ -188,7 +190,7 @@ func TestInstallIntoImage(t *testing.T) {
 	}
 }
 
-// scripts returns those of the .deb and the .rpm by name.
+// scripts returns the maintainer scripts of the .deb and the .rpm by name.
 func scripts(t *testing.T) map[string]string {
 	t.Helper()
 	b := built(t)
@@ -206,7 +208,7 @@ func scripts(t *testing.T) map[string]string {
 			t.Errorf("%s is for %s", name, program)
 		}
 	}
-	// No others, such as for transactions.
+	// There must be no other scriptlets, such as transaction scripts.
 	if got := strings.Count(run(t, "rpm", "-qp", "--scripts", b.RPM), "scriptlet"); got != 3 {
 		t.Errorf("rpm has %d scripts", got)
 	}
@@ -226,9 +228,9 @@ func TestScripts(t *testing.T) {
 	for _, c := range []struct {
 		script string
 		words  string
-		state  string // what is there: enabled, broken, mistake, guests, agent (with guests), slow (too), disks
+		state  string // host state: enabled, broken, mistake, guests, agent or slow (both imply guests), disks
 		calls  string
-		says   string // nothing may be said if empty
+		says   string // expected in the output; if empty, there must be no output
 	}{
 		{"postinst", "configure", "", "daemon-reload", ""},
 		{"postinst", "configure 0.1", "", restart, ""},
@@ -293,7 +295,8 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// Every program that a script may run: none of them knows the network.
+// TestScriptsUseNoNetwork proves that no maintainer script mentions a network tool or a destructive
+// command.
 func TestScriptsUseNoNetwork(t *testing.T) {
 	for name, text := range scripts(t) {
 		for _, word := range []string{"apt", "dnf", "yum", "curl", "wget", "http", "/dev/tcp", "ping", "ssh", "rm -r", "kill", "vmctl vm "} {

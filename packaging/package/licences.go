@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// thirdParty is the licences of everything that is linked into the program, which
-// most of them ask to be handed on.
+// thirdPartyLicences returns the licence texts of everything that is linked or embedded into the
+// binary. Most of these licences require that they are distributed with it.
 func thirdParty(ctx context.Context, root string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, "go", "list", "-deps", "-f",
 		"{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}", ".")
@@ -38,7 +38,7 @@ func thirdParty(ctx context.Context, root string) ([]byte, error) {
 	for _, module := range slices.Compact(modules) {
 		parts := strings.SplitN(module, " ", 3)
 		if len(parts) != 3 {
-			continue // of the standard library, or of the product
+			continue // the standard library or vmctl itself
 		}
 		text, err := licence(parts[2])
 		if err != nil {
@@ -49,7 +49,8 @@ func thirdParty(ctx context.Context, root string) ([]byte, error) {
 	return notices.Bytes(), nil
 }
 
-// vendored are the libraries of the web console's pages, as "name version directory".
+// vendoredLibraries returns the web console's vendored JavaScript libraries, each as "name version
+// directory".
 func vendored(root string) (libraries []string, err error) {
 	dir := filepath.Join(root, "node/web/pages/vendor")
 	entries, err := os.ReadDir(dir)
@@ -66,7 +67,8 @@ func vendored(root string) (libraries []string, err error) {
 	return libraries, nil
 }
 
-// licence is the text of all files in dir that are licences or notices.
+// readLicences returns the concatenated licence and notice files in dir. It fails if there are
+// none.
 func licence(dir string) ([]byte, error) {
 	var text []byte
 	entries, err := os.ReadDir(dir)

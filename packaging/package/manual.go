@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// manual is vmctl(8): a hand-written beginning and end, and between them what
-// the program itself says about each of its commands.
+// renderManPage returns the roff source of vmctl(8): a hand-written head and tail around the --help
+// output of every command.
 func manual(ctx context.Context, program, root string, date time.Time) ([]byte, error) {
 	var page bytes.Buffer
 	fmt.Fprintf(&page, ".TH VMCTL 8 %s vmctl \"System administration\"\n", date.Format(time.DateOnly))
@@ -33,7 +33,7 @@ func manual(ctx context.Context, program, root string, date time.Time) ([]byte, 
 	return page.Bytes(), nil
 }
 
-// commandDepth bounds the walk, should a program offer commands without end.
+// maxCommandDepth limits the recursion in case the binary lists subcommands endlessly.
 const commandDepth = 4
 
 func describeCommands(ctx context.Context, page *bytes.Buffer, program string, words []string) error {
@@ -58,8 +58,8 @@ func describeCommands(ctx context.Context, page *bytes.Buffer, program string, w
 	return nil
 }
 
-// helpText is a command's --help in the manual's language: its NAME's words as
-// text, the rest as it is.
+// helpToRoff converts a command's --help output to roff. The summary in the NAME section becomes a
+// paragraph, and the rest is preformatted.
 func helpText(help string) string {
 	var text strings.Builder
 	name, rest, _ := strings.Cut(strings.TrimPrefix(help, "NAME:\n"), "\n")

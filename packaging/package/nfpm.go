@@ -10,13 +10,13 @@ import (
 	"strings"
 )
 
-// The packager, fixed: another one may make other bytes.
+// nfpm is pinned, because another version may produce different bytes.
 const (
 	nfpmModule  = "github.com/goreleaser/nfpm/v2/cmd/nfpm"
 	nfpmVersion = "v2.45.0"
 )
 
-// nfpm is the path of the packager, built at the first use.
+// ensureNfpm returns the path of the cached nfpm binary, which it installs on first use.
 func nfpm(ctx context.Context, root string, log io.Writer) (string, error) {
 	dir := filepath.Join(root, ".cache", "nfpm-"+nfpmVersion)
 	program := filepath.Join(dir, "nfpm")
@@ -27,7 +27,8 @@ func nfpm(ctx context.Context, root string, log io.Writer) (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", fmt.Errorf("make the cache of nfpm: %w", err)
 	}
-	// Renamed into place, for another build may do the same just now.
+	// Install into a temporary directory and rename, because another build may be installing nfpm
+	// concurrently.
 	fresh, err := os.MkdirTemp(dir, "new")
 	if err != nil {
 		return "", fmt.Errorf("make the cache of nfpm: %w", err)
@@ -35,7 +36,7 @@ func nfpm(ctx context.Context, root string, log io.Writer) (string, error) {
 	defer os.RemoveAll(fresh)
 	cmd := exec.CommandContext(ctx, "go", "install", nfpmModule+"@"+nfpmVersion)
 	cmd.Dir = fresh
-	// A tool for this machine, whatever the product is built for.
+	// nfpm runs on this machine, regardless of the packages' target platform.
 	cmd.Env = append(os.Environ(), "GOBIN="+fresh, "GOFLAGS=-trimpath "+undebugged, "GOOS=", "GOARCH=", "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("install nfpm %s: %w: %s", nfpmVersion, err, lastLine(out))

@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// pages copies what people read into the stage, as it lies in the sources: README,
-// CHANGELOG, and every page of docs. Links among them go on working; a link to
-// anything that is not packed becomes its text.
+// stageDocs copies README.md, CHANGELOG.md and docs/*.md to the staging directory in their source
+// layout, so that links between them keep working. A link to a file that is not packaged is
+// replaced by its text.
 func pages(root, stage string) error {
 	names := []string{"README.md", "CHANGELOG.md"}
 	found, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
@@ -22,7 +22,8 @@ func pages(root, stage string) error {
 	for _, name := range found {
 		names = append(names, "docs/"+filepath.Base(name))
 	}
-	// Whatever the umask is: nfpm takes the modes of these over.
+	// Set the modes explicitly, regardless of the umask, because nfpm copies them into the
+	// packages.
 	docs := filepath.Join(stage, "docs")
 	if err := os.MkdirAll(docs, 0o755); err != nil {
 		return fmt.Errorf("make the directory of pages: %w", err)
@@ -47,10 +48,12 @@ func pages(root, stage string) error {
 	return nil
 }
 
-// codeOrLink finds links, and code so that nothing in it is taken for one.
+// codeOrLink matches Markdown links. It also matches code, so that text inside code is not mistaken
+// for a link.
 var codeOrLink = regexp.MustCompile("(?sm)^ *```.*?^ *```|`[^`]+`|!?\\[((?:[^\\[\\]`]|`[^`]*`)*)\\]\\(([^()\\s]+)\\)")
 
-// unlink leaves the text of links from a page in dir to files that are not packed.
+// stripUnpackagedLinks replaces each link to a file that is not in packaged with the link's text.
+// dir is the directory of the document.
 func unlink(text, dir string, packed []string) string {
 	return codeOrLink.ReplaceAllStringFunc(text, func(match string) string {
 		link := codeOrLink.FindStringSubmatch(match)

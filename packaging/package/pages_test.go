@@ -23,7 +23,8 @@ func TestUnlink(t *testing.T) {
 	}
 }
 
-// Every file that a packed page leads to is packed.
+// TestPackagedDocLinks proves that every relative link in the packaged documentation points to a
+// packaged file.
 func TestLinksOfPackedPages(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^()\s#]+)`)
 	code := regexp.MustCompile("(?sm)^ *```.*?^ *```")

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// FindRoot is the module's directory that the working directory is in.
+// FindRoot returns the root of the Go module that contains the working directory.
 func FindRoot() (string, error) {
 	dir, err := os.Getwd()
 	for ; err == nil; dir = filepath.Dir(dir) {
@@ -27,8 +27,9 @@ func FindRoot() (string, error) {
 	return "", fmt.Errorf("find the sources: %w", err)
 }
 
-// sourceDate is the time that packages get: SOURCE_DATE_EPOCH, else that of the
-// last commit, else (sources without git) the first that every archive can have.
+// sourceDate returns the timestamp for the packages: SOURCE_DATE_EPOCH if it is set, otherwise the
+// time of the last commit. Without git it returns 1980-01-01, the earliest date that every archive
+// format supports.
 func sourceDate(ctx context.Context, root string) (time.Time, error) {
 	text := os.Getenv("SOURCE_DATE_EPOCH")
 	if text == "" {
@@ -45,7 +46,7 @@ func sourceDate(ctx context.Context, root string) (time.Time, error) {
 	return time.Unix(seconds, 0).UTC(), nil
 }
 
-// describe is what git calls these sources.
+// gitDescribe returns the output of `git describe` for root, or "0.0.0" if that fails.
 func describe(ctx context.Context, root string) string {
 	if out, err := output(ctx, root, "git", "describe", "--tags", "--always", "--dirty"); err == nil && out != "" {
 		return out
@@ -53,7 +54,8 @@ func describe(ctx context.Context, root string) string {
 	return "0.0.0"
 }
 
-// output runs a program in dir; the error has what it said.
+// commandOutput runs a program in dir and returns its trimmed standard output. An error includes
+// the program's standard error.
 func output(ctx context.Context, dir, program string, args ...string) (string, error) {
 	var out, said bytes.Buffer
 	cmd := exec.CommandContext(ctx, program, args...)

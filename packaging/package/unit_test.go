@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// unit reads KEY=VALUE lines of a packed unit file.
+// readUnit returns the KEY=VALUE settings of a packaged systemd unit.
 func unit(t *testing.T, name string) map[string][]string {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join(built(t).tree, "usr/lib/systemd/system", name))
@@ -30,7 +30,7 @@ func TestAgentUnit(t *testing.T) {
 	for key, want := range map[string]string{
 		"Type": "notify", "NotifyAccess": "main", "WatchdogSec": "10",
 		"ExecStart": "/usr/bin/vmctl node run --config /etc/vmctl/vmctl.yaml",
-		// Back before a lease of 2 s ends, and never given up.
+		// The agent must restart before a 2 s lease expires, and systemd must never give up on it.
 		"Restart": "always", "RestartSec": "200ms", "StartLimitIntervalSec": "0",
 		// Guests and their sockets outlive the agent.
 		"KillMode": "process", "RuntimeDirectory": "vmctl", "RuntimeDirectoryPreserve": "yes", "OOMPolicy": "continue",
@@ -41,13 +41,13 @@ func TestAgentUnit(t *testing.T) {
 			t.Errorf("%s=%q, want %q", key, got, want)
 		}
 	}
-	// QEMU inherits these, and cannot live with them: TCG writes code, guards are
-	// real-time, disks may be anywhere, devices are kvm, tun and vhost-net.
+	// QEMU would inherit these settings and fail: TCG generates code, guards use real-time
+	// scheduling, disks may be anywhere, and QEMU needs the kvm, tun and vhost-net devices.
 	for _, key := range []string{
 		"MemoryDenyWriteExecute", "RestrictRealtime", "PrivateDevices", "DevicePolicy", "DeviceAllow", "ProtectClock", "PrivateNetwork",
 		"PrivateMounts", "PrivateTmp", "ProtectHome", "ProtectSystem", "ReadOnlyPaths", "SystemCallFilter", "User", "DynamicUser", "PrivateUsers",
 		"MemoryMax", "ProtectControlGroups", "ProtectKernelTunables",
-		// A Go program that the watchdog aborts exits with 2, as one that is used wrongly.
+		// A Go program aborted by the watchdog exits with status 2, the same as for a usage error.
 		"RestartPreventExitStatus",
 	} {
 		if settings[key] != nil {
@@ -77,7 +77,7 @@ func TestWitnessUnit(t *testing.T) {
 	}
 }
 
-// systemd's own opinion, where there is systemd.
+// TestUnitsVerify checks the units with systemd-analyze, if it is installed.
 func TestUnitsVerify(t *testing.T) {
 	analyze, err := exec.LookPath("systemd-analyze")
 	if err != nil {
@@ -90,7 +90,7 @@ func TestUnitsVerify(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// The program is not installed here.
+		// Point the unit at the extracted binary, because vmctl is not installed here.
 		text := strings.ReplaceAll(string(data), "/usr/bin/vmctl", filepath.Join(b.tree, "usr/bin/vmctl"))
 		file := filepath.Join(t.TempDir(), name)
 		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
@@ -99,7 +99,7 @@ func TestUnitsVerify(t *testing.T) {
 		if out := run(t, analyze, "verify", "--man=no", file); out != "" {
 			t.Errorf("%s: %s", name, out)
 		}
-		if name == "vmctl-witness.service" { // 100 is no protection at all
+		if name == "vmctl-witness.service" { // an exposure score of 100 means no hardening
 			run(t, analyze, "security", "--no-pager", "--offline=yes", "--threshold=20", file)
 		}
 	}

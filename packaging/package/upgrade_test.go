@@ -10,10 +10,10 @@ import (
 	"testing"
 )
 
-// releasedCommit is the version that users have.
+// releasedCommit is the commit of the released version that users upgrade from.
 const releasedCommit = "a99b0c0"
 
-// buildReleased makes the packages of that version, built from the repository's history.
+// buildReleased builds the packages of releasedCommit from the git history, once.
 var buildReleased = sync.OnceValues(func() (Packages, error) {
 	root, err := FindRoot()
 	if err != nil {
@@ -56,8 +56,9 @@ func (h host) settings(t *testing.T) string {
 	return string(data)
 }
 
-// A host of the released version, with the settings that README has everyone make: dpkg
-// asks nothing. (It would read the answer here, where there is none, and fail.)
+// TestUpgradeFromTheReleaseKeepsSettings proves that dpkg upgrades a host whose configuration was
+// edited as the README instructs, without prompting and without changing the file. A prompt would
+// fail here, because dpkg has no input.
 func TestUpgradeFromTheReleaseKeepsSettings(t *testing.T) {
 	old, b := releasedPackages(t), built(t)
 	h := newHost(t, true)

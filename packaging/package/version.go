@@ -12,9 +12,9 @@ var (
 	untagged = regexp.MustCompile(`^([0-9a-f]{7,40})(-dirty)?$`)
 )
 
-// Version is described, the words of `git describe`, as both dpkg and rpm sort
-// it: a candidate before its release, commits after a release behind it, commits
-// of a repository without releases by their time.
+// Version converts the output of `git describe` into a version that both dpkg and rpm sort
+// correctly: a release candidate before its release, and later commits after the release. In a
+// repository without tags, versions sort by commit time.
 func Version(described string, committed time.Time) (string, error) {
 	if m := released.FindStringSubmatch(described); m != nil {
 		version := m[1]

@@ -15,7 +15,8 @@ import (
 	"vmctl/node"
 )
 
-// The manual has every command and every flag that the program offers.
+// TestManual proves that the manual page documents the public commands and flags, omits the hidden
+// commands and uses only known roff macros.
 func TestManual(t *testing.T) {
 	b := built(t)
 	file, err := os.Open(filepath.Join(b.tree, "usr/share/man/man8/vmctl.8.gz"))
@@ -71,7 +72,8 @@ func TestHelpText(t *testing.T) {
 
 var commented = regexp.MustCompile(`(?m)^#([a-z-]+:|  +\S)`)
 
-// The configuration is good as it is, and with everything in it switched on.
+// TestConfiguration proves that the packaged configuration yields the defaults, and that it is
+// still valid and sets every option when all its examples are uncommented.
 func TestConfiguration(t *testing.T) {
 	packed := filepath.Join(built(t).tree, "usr/share/vmctl/vmctl.yaml")
 	config, err := node.ReadConfig(packed)

@@ -7,16 +7,18 @@ import (
 	"strings"
 )
 
-// agentPath is where the guest has its agent.
+// agentPath is the path of the QEMU guest agent inside the guest.
 const agentPath = "usr/sbin/qemu-ga"
 
-// fetchAgent gets Debian's qemu-guest-agent; QEMU's own package brings along what it needs.
+// fetchAgent fetches Debian's qemu-guest-agent. Its shared libraries are present on this host as
+// dependencies of the QEMU package.
 func fetchAgent(ctx context.Context, dir string) (map[string]string, error) {
 	return fetchProgram(ctx, dir, "qemu-guest-agent", agentPath)
 }
 
-// fetchProgram gets a program out of a package of Debian's, and the libraries it
-// needs, which must be installed here: paths in the guest and files here.
+// fetchProgram downloads the Debian package name and extracts the program at path. It returns a map
+// from guest paths to host paths for the program and its shared libraries, which must be installed
+// on this host.
 func fetchProgram(ctx context.Context, dir, name, path string) (map[string]string, error) {
 	if err := run(ctx, "", nil, "mkdir", "-p", dir); err != nil {
 		return nil, err

@@ -9,8 +9,8 @@ import (
 	"vmctl/vm/qga"
 )
 
-// withAgent has the guest run Debian's agent from its next boot on, and returns the
-// agent's socket.
+// withAgent enables Debian's QEMU guest agent from the next boot on, and returns the path of its
+// socket.
 func (m *machine) withAgent() (socket string) {
 	socket = filepath.Join(m.dir, "qga")
 	m.append, m.image.Initrd = m.append+" guest.agent=1", m.image.AgentInitrd
@@ -21,8 +21,8 @@ func (m *machine) withAgent() (socket string) {
 	return socket
 }
 
-// agent holds the product's client against Debian's own agent: the guest's clock is
-// what the client set, as the workload sees it.
+// checkGuestAgent tests the qga client against Debian's guest agent: after SetTime, both the
+// workload and the agent must report the new time.
 func agent(t *testing.T, m *machine, socket string) {
 	var client *qga.Client
 	m.await("the guest agent", func() (err error) { client, err = qga.Dial(t.Context(), socket); return err })

@@ -17,20 +17,18 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// patience is how long a guest under emulation may take for anything, on a
-// machine that is busy with other things.
+// waitTimeout limits every wait for the guest. It allows for emulation on a busy machine.
 const patience = 90 * time.Second
 
-// machine is a guest under plain QEMU with user networking: nothing of the
-// product is in between.
+// machine is a guest in a plain QEMU with user-mode networking. vmctl is not involved.
 type machine struct {
 	t       *testing.T
 	dir     string
 	image   Image
 	disks   []string
-	append  string       // to the kernel's command line
-	more    []string     // arguments of QEMU
-	records *net.UDPConn // what the guest sends at every step
+	append  string       // extra kernel arguments
+	more    []string     // extra QEMU arguments
+	records *net.UDPConn // receives the datagram that the guest sends at every step
 	qemu    *exec.Cmd
 	exited  chan error
 	events  *json.Decoder
@@ -39,7 +37,8 @@ type machine struct {
 	echo    string
 }
 
-// newMachine builds the guest and makes its disks, the first from the base.
+// newMachine builds the guest image and creates its disks. The first disk is a copy of the base
+// image.
 func newMachine(t *testing.T, disks int) *machine {
 	t.Helper()
 	m := &machine{t: t, dir: t.TempDir(), append: "guest.rate=10 guest.dirty=500K"}
@@ -66,7 +65,7 @@ func newMachine(t *testing.T, disks int) *machine {
 	return m
 }
 
-// cache is where `make guest` keeps the guest.
+// cacheDir returns the directory in which `make guest` caches the guest image.
 func cache(t *testing.T) string {
 	t.Helper()
 	out, err := output(t.Context(), "", nil, "go", "list", "-m", "-f", "{{.Dir}}")
@@ -86,7 +85,7 @@ func freePort(t *testing.T) int {
 	return l.Addr().(*net.TCPAddr).Port
 }
 
-// boot starts the guest and waits until it answers.
+// boot starts the guest and waits until it responds over HTTP.
 func (m *machine) boot() work.Status {
 	m.t.Helper()
 	socket := filepath.Join(m.dir, "qmp")
@@ -145,8 +144,9 @@ func (m *machine) command(name string) {
 	}
 }
 
-// stop stops the guest and waits for the answer. QEMU tells the event first, and then
-// waits for the writes that are under way: they would land on what is put there.
+// stop pauses the guest and waits for the command's reply, not for the STOP event. QEMU emits the
+// event before it drains in-flight writes, which could overwrite a disk image that the test
+// replaces.
 func (m *machine) stop() {
 	m.t.Helper()
 	if _, err := fmt.Fprintln(m.monitor, `{"execute": "stop", "id": "stop"}`); err != nil {
@@ -167,7 +167,7 @@ func (m *machine) stop() {
 	}
 }
 
-// event waits for an event of QEMU.
+// waitEvent waits for the named QMP event.
 func (m *machine) event(name string) {
 	m.t.Helper()
 	_ = m.monitor.SetReadDeadline(time.Now().Add(patience))
@@ -194,7 +194,8 @@ func (m *machine) ask() (status work.Status, err error) {
 }
 
 func (m *machine) get(path string) ([]byte, error) {
-	// The forwarded port takes connections before the guest does: try again soon.
+	// The forwarded port accepts connections before the guest listens, so time out early and let
+	// the caller retry.
 	client := http.Client{Timeout: 500 * time.Millisecond, Transport: &http.Transport{DisableKeepAlives: true}}
 	response, err := client.Get(m.http + path)
 	if err != nil {
@@ -204,7 +205,7 @@ func (m *machine) get(path string) ([]byte, error) {
 	return io.ReadAll(response.Body)
 }
 
-// await tries until it succeeds. The guest is real and has its own time.
+// await polls try until it succeeds. It fails the test if QEMU exits or waitTimeout passes.
 func (m *machine) await(what string, try func() error) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), patience)
@@ -227,7 +228,8 @@ func (m *machine) await(what string, try func() error) {
 	}
 }
 
-// reach waits until the guest has counted to n, well.
+// waitCounter waits until the guest's counter reaches n, and fails the test if the guest reports
+// corruption.
 func (m *machine) reach(n uint64) (status work.Status) {
 	m.t.Helper()
 	m.await(fmt.Sprintf("counter %d", n), func() (err error) {
@@ -242,7 +244,7 @@ func (m *machine) reach(n uint64) (status work.Status) {
 	return status
 }
 
-// ended waits for QEMU's end.
+// waitExit waits for QEMU to exit successfully.
 func (m *machine) ended() {
 	m.t.Helper()
 	select {

@@ -13,15 +13,16 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// diskSize is the size of the disk in bytes.
+// diskSize is the size of the disk image in bytes.
 const diskSize = 64 << 20
 
-// block is a block of the disk's file system.
+// blockSize is the block size of the disk's file system.
 const block = 4096
 
-// makeDisk makes the disk's image: a file system with an empty log. The log has its
-// blocks already, all zero, or each guest would write them when it boots. What
-// mkfs.ext4 copies in has no blocks where it is zero; so it gets others to copy.
+// createDisk creates the disk image: an ext4 file system with a preallocated, zeroed log file,
+// which saves every guest from writing the log at boot. mkfs.ext4 does not allocate zero blocks of
+// the files that it copies, so createDisk fills the log with a pattern and zeroes those blocks in
+// the image afterwards.
 func makeDisk(ctx context.Context, dir, disk string) error {
 	full := bytes.Repeat([]byte("a block of log! "), block/16)
 	if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, LogName), bytes.Repeat(full, work.LogSize/block), 0o644),
@@ -34,7 +35,8 @@ func makeDisk(ctx context.Context, dir, disk string) error {
 	return empty(disk, full, work.LogSize/block)
 }
 
-// empty makes those of a file's blocks zero that are like one, which has to be so many.
+// punchMatchingBlocks punches a hole for every block of a file that equals pattern. It fails unless
+// exactly want blocks match.
 func empty(path string, like []byte, want int) (err error) {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {

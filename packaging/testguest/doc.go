@@ -1,11 +1,13 @@
-// Package testguest makes the Linux guest of the tests and the demo from Debian
-// packages, by name: the cloud kernel, a static busybox, the modules it needs,
-// our workload (package work) and, in an initramfs of its own, the guest agent
-// (guest.agent=1). It boots in seconds: the kernel is unpacked beforehand. It
-// also looks at the guest's disk when the guest is off.
+// Package testguest builds the Linux guest for the tests and the demo, and verifies the guest's
+// disks while it is off. The guest consists of Debian's cloud kernel with the necessary modules, a
+// static busybox and the workload (see package work). A second initramfs adds the QEMU guest agent,
+// which guest.agent=1 enables. The kernel is decompressed at build time, so the guest boots in
+// seconds.
 //
-// It must not know how a guest is run, and the product must not import it.
+// The package must not know how a guest is run, and the product must not import it.
 //
-// Invariants: what Build returns is whole; two builders at once make one
-// image; nothing is fetched but from Debian's packages.
+// Invariants:
+//   - Build never returns a partially built image.
+//   - Concurrent builders produce a single image.
+//   - Only Debian packages are downloaded, by name.
 package testguest

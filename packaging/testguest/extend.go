@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 )
 
-// Extend writes an initramfs to path that has more files than the image's, or
-// others in their place: paths in the guest, and files here.
+// Extend writes to path a copy of the image's initramfs with files added or replaced. files maps
+// guest paths to host paths.
 func (i Image) Extend(path string, files map[string]string) error {
 	more := &bytes.Buffer{}
 	archive := &cpio{out: more}
@@ -20,16 +20,15 @@ func (i Image) Extend(path string, files map[string]string) error {
 	if err = errors.Join(err, archive.err); err != nil {
 		return fmt.Errorf("extend the test guest: %w", err)
 	}
-	// What an archive behind another one has is added to it, or overwrites it.
+	// The kernel extracts concatenated archives in order, so later files override earlier ones.
 	for len(base)%4 != 0 {
 		base = append(base, 0)
 	}
 	return os.WriteFile(path, append(base, more.Bytes()...), 0o644)
 }
 
-// BuildBurdened is Build with a guest that does what benches tell it (package
-// burden) in place of its workload, and has Debian's sqlite3. The initramfs is
-// left in dir.
+// BuildLoadGenerator is like Build, but replaces the workload with the benchmarks' load generator
+// (command burden) and adds Debian's sqlite3. It writes the resulting initramfs to dir.
 func BuildBurdened(ctx context.Context, cacheDir, dir string) (Image, error) {
 	image, err := Build(ctx, cacheDir)
 	if err != nil {

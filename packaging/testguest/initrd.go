@@ -12,14 +12,15 @@ import (
 	"strings"
 )
 
-// writeInitrd writes the initramfs: busybox, workload, modules and init.
+// writeInitrd writes an initramfs with busybox, the workload, the kernel modules and the init
+// script.
 func writeInitrd(path string, modules []string, workload string) (err error) {
 	file, err := os.Create(path)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	// Not packed: the guest would unpack it under emulation.
+	// The archive is not compressed, because decompression is slow under emulation.
 	buffer := bufio.NewWriter(file)
 	archive := &cpio{out: buffer}
 	for _, dir := range []string{"bin", "sbin", "proc", "sys", "dev", "data", "modules", "run"} {
@@ -46,12 +47,12 @@ func writeInitrd(path string, modules []string, workload string) (err error) {
 	return errors.Join(archive.err, buffer.Flush())
 }
 
-// cpio writes an archive in the format "newc", as the kernel's
-// Documentation/driver-api/early-userspace/buffer-format.rst has it.
+// cpio writes an archive in the "newc" format, as specified in the kernel's
+// Documentation/driver-api/early-userspace/buffer-format.rst.
 type cpio struct {
 	out   io.Writer
 	inode int
-	err   error // the first
+	err   error // sticky; add does nothing once it is set
 }
 
 func (c *cpio) addFile(name, path string) {
@@ -63,7 +64,7 @@ func (c *cpio) addFile(name, path string) {
 	c.add(name, 0o100755, data)
 }
 
-// addTree adds files with the directories above them.
+// addTree adds files and their parent directories. files maps archive paths to host paths.
 func (c *cpio) addTree(files map[string]string) {
 	made := map[string]bool{".": true}
 	var dir func(string)
@@ -91,8 +92,8 @@ func (c *cpio) add(name string, mode uint32, data []byte) {
 	c.write(data)
 }
 
-// write pads to four bytes: header and name together are a multiple then, as
-// the data is.
+// write writes data padded to a multiple of four bytes, as the format requires for both the header
+// with its name and the file content.
 func (c *cpio) write(data []byte) {
 	pad := make([]byte, (4-len(data)%4)%4)
 	_, err := c.out.Write(append(data[:len(data):len(data)], pad...))

@@ -9,18 +9,19 @@ import (
 	"strings"
 )
 
-// kernel is Debian's cloud kernel and the modules the guest loads, in order.
+// kernel holds Debian's cloud kernel and the modules that the guest loads.
 type kernel struct {
 	image   string
-	modules []string // paths
+	modules []string // paths, in load order
 }
 
-// wanted are the modules by name; what they need is found out.
+// moduleNames lists the modules that the guest needs. moduleFiles resolves their dependencies.
 var wanted = []string{
 	"virtio_pci", "virtio_blk", "virtio_net", "virtio_console", "virtio_rng", "pvpanic-pci", "ext4", "button", "evdev", "softdog", "virtio_balloon",
 }
 
-// fetchKernel gets the kernel that Debian's package for clouds stands for.
+// fetchKernel downloads and extracts the kernel that the linux-image-cloud-amd64 metapackage
+// selects.
 func fetchKernel(ctx context.Context, dir string) (k kernel, err error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return k, err
@@ -49,8 +50,8 @@ func fetchKernel(ctx context.Context, dir string) (k kernel, err error) {
 	return k, err
 }
 
-// kernelPackage is the package that linux-image-cloud-amd64 depends on. A fresh
-// machine has no package lists yet.
+// kernelPackage returns the name of the package that linux-image-cloud-amd64 depends on. If the
+// lookup fails it runs apt-get update and retries, because a new machine has no package lists.
 func kernelPackage(ctx context.Context) (string, error) {
 	for _, update := range []bool{false, true} {
 		if update {
@@ -71,8 +72,8 @@ func kernelPackage(ctx context.Context) (string, error) {
 	return "", errors.New("package linux-image-cloud-amd64 is not in the package lists")
 }
 
-// moduleFiles lists the modules' files, each behind what it needs. A module
-// that is built into the kernel has none.
+// moduleFiles returns the paths of the modules, each after its dependencies. Modules built into the
+// kernel have no file.
 func moduleFiles(ctx context.Context, root, version string) (files []string, err error) {
 	seen := map[string]bool{}
 	for _, module := range wanted {

@@ -11,16 +11,16 @@ import (
 	"slices"
 )
 
-// typesSection describes a kernel's or module's types for BPF, which the guest has no
-// use for and parses when it boots.
+// btfSection holds BPF type information (BTF). The guest does not use it, but would spend boot time
+// parsing it.
 const typesSection = ".BTF"
 
-// unused are sections of a kernel that nothing reads in the guest.
+// unusedSections lists the kernel sections that the guest never reads.
 var unused = []string{typesSection, ".init.scratch"}
 
-// slim is a kernel with nothing but the sections that have a content: a third of
-// Debian's is padding, zeroes the kernel sets to zero itself, and types. It is
-// loaded into the guest at each boot, and copied to the peer.
+// stripKernel returns a copy of a vmlinux ELF file with only the sections that the guest needs. A
+// third of Debian's kernel is padding, BSS and BTF. Size matters because the kernel is loaded at
+// every boot and copied to the peer.
 func slim(kernel []byte) ([]byte, error) {
 	in, err := elf.NewFile(bytes.NewReader(kernel))
 	if err != nil {
@@ -58,8 +58,8 @@ func slim(kernel []byte) ([]byte, error) {
 	return append(heads.Bytes(), body.Bytes()...), nil
 }
 
-// loaded are the pieces of a kernel that have to be in memory when it begins, and
-// its notes, of which one tells where it does.
+// requiredSegments returns one segment for each section that must be in memory at boot, plus the
+// note segments, which contain the PVH entry point.
 func loaded(in *elf.File) (progs []*elf.Prog, err error) {
 	for _, p := range in.Progs {
 		if p.Type == elf.PT_NOTE {
@@ -85,13 +85,14 @@ func loaded(in *elf.File) (progs []*elf.Prog, err error) {
 	return progs, nil
 }
 
-// signed is behind the signature of a module, and the signature behind the module.
+// signatureMagic ends a signed module. It follows the signature, which follows the module's ELF
+// data.
 var signed = []byte("~Module signature appended~\n")
 
-// slimModule is a module without its types and its signature: the guest would hash
-// the module and then find that it does not have the key.
+// stripModule removes a module's signature and hides its BTF section. With a signature, the guest
+// would hash the module only to find that it lacks the key.
 func slimModule(module []byte) ([]byte, error) {
-	const info = 12 // bytes of struct module_signature, the length last
+	const info = 12 // size of struct module_signature, which ends with the signature length
 	if rest, ok := bytes.CutSuffix(module, signed); ok && len(rest) > info {
 		length := int(binary.BigEndian.Uint32(rest[len(rest)-4:]))
 		if length > len(rest)-info {
@@ -108,7 +109,7 @@ func slimModule(module []byte) ([]byte, error) {
 		if s.Type != elf.SHT_STRTAB || s.Name != ".shstrtab" {
 			continue
 		}
-		// The kernel knows the section by its name.
+		// The kernel finds the section by name, so renaming it is enough.
 		names := module[s.Offset : s.Offset+s.Size]
 		if at := bytes.Index(names, []byte("\x00"+typesSection+"\x00")); at >= 0 {
 			names[at+1] = '-'

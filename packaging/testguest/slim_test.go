@@ -9,13 +9,13 @@ import (
 	"testing"
 )
 
-// elfOf is an ELF file of what the tests need: sections with their addresses and
-// names, all in one segment that loads them, and notes that are in it too.
+// testELF returns a minimal kernel-like ELF file with named sections in one loadable segment, and a
+// note segment that overlaps it.
 func elfOf(t *testing.T) []byte {
 	t.Helper()
 	sections := []struct {
 		name, content string
-		at            uint64 // in the file, and behind base in memory
+		at            uint64 // file offset, from which the load address is derived
 		kind          elf.SectionType
 	}{
 		{"", "", 0, elf.SHT_NULL},
@@ -55,7 +55,8 @@ func elfOf(t *testing.T) []byte {
 	return file
 }
 
-// TestSlim: what a kernel needs is where it was, what it does not is gone.
+// TestStripKernel proves that the required sections keep their addresses and that the others are
+// removed.
 func TestSlim(t *testing.T) {
 	kernel := elfOf(t)
 	slimmed, err := slim(kernel)
@@ -91,7 +92,8 @@ func TestSlim(t *testing.T) {
 	}
 }
 
-// TestSlimModule: the signature goes, the types are not found, nothing else changes.
+// TestStripModule proves that the signature is removed, the BTF section is renamed and nothing else
+// changes.
 func TestSlimModule(t *testing.T) {
 	module := elfOf(t)
 	signature := "a signature" + string(make([]byte, 8)) + "\x00\x00\x00\x0b" + string(signed)

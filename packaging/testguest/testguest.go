@@ -14,33 +14,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Image is a guest ready to boot: kernel, initramfs, one that has the guest agent
-// too, and a disk with an empty ext4 file system to copy.
+// Image holds the paths of a bootable guest: the kernel, the initramfs, a variant of the initramfs
+// with the guest agent, and an ext4 disk image with an empty log that each guest must copy.
 type Image struct {
 	Kernel, Initrd, AgentInitrd, DiskBase string
 }
 
-// KernelWords are for the guest's kernel, before what a test adds: no tests of
-// its own at every boot, and nothing against speculation, which an emulated
-// processor does not do. They make a boot a quarter shorter. Nor is set up what it
-// never uses and costs it most: kernel probes, a key derivation's test, another
-// congestion control than TCP's plainest, files about slabs and huge pages,
-// certificates and keys; another tenth.
+// KernelArgs is the start of the guest's kernel command line; tests append their own arguments.
+//
+// Skipping the crypto self-tests and the speculation mitigations, which an emulated CPU does not
+// need, shortens the boot by a quarter. Another tenth is saved by skipping the slowest unused
+// initcalls: kprobes, the KDF self-test, CUBIC congestion control, the slab and hugetlb sysfs
+// files, certificates and encrypted keys.
 const KernelWords = "console=ttyS0 quiet mitigations=off cryptomgr.notests ipv6.disable=1 initcall_blacklist=init_kprobe_trace," +
 	"crypto_kdf108_init,cubictcp_register,slab_sysfs_init,hugetlb_init,memory_tier_init,load_system_certificate_list,init_encrypted"
 
 //go:embed init.sh
 var initScript []byte
 
-// busybox is what Debian's package busybox-static installs.
+// busybox is the binary installed by Debian's busybox-static package.
 const busybox = "/bin/busybox"
 
-// recipe changes when the way of building does, so that old images are not
-// taken for new ones.
+// recipeVersion is part of the cache key. Increment it whenever the build procedure changes, so
+// that stale images are not reused.
 const recipe = "8"
 
-// Build makes the guest, or finds it in the cache. The workload's package is
-// found from the module this process's directory is in.
+// Build returns the guest image from cacheDir, building it if necessary. The working directory must
+// be inside the vmctl module, from which the workload is compiled.
 func Build(ctx context.Context, cacheDir string) (Image, error) {
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
 		return Image{}, fmt.Errorf("build the test guest: %w", err)
@@ -85,8 +85,8 @@ func imageIn(dir string) Image {
 	}
 }
 
-// sweep removes what builders that were killed left behind. The caller holds
-// the lock, so that nobody works there.
+// removeStaleWorkDirs removes the work directories of builders that were killed. The caller must
+// hold the cache lock, which ensures that none of them is in use.
 func sweep(cacheDir string) error {
 	left, err := filepath.Glob(filepath.Join(cacheDir, "work-*"))
 	for _, dir := range left {
@@ -95,8 +95,8 @@ func sweep(cacheDir string) error {
 	return err
 }
 
-// keyOf names an image by what it is made of. The kernel is left out: looking
-// it up would need the package lists each time.
+// cacheKey hashes the inputs of an image. The kernel version is omitted, because looking it up
+// would require the apt package lists on every call.
 func keyOf(files ...string) (string, error) {
 	hash := sha256.New()
 	hash.Write([]byte(recipe))
@@ -112,7 +112,7 @@ func keyOf(files ...string) (string, error) {
 	return hex.EncodeToString(hash.Sum(nil)[:8]), nil
 }
 
-// assemble puts the image together in dir.
+// assemble builds the image's files in dir, using work for downloads.
 func assemble(ctx context.Context, work, dir, workload string) error {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return err
@@ -138,7 +138,7 @@ func assemble(ctx context.Context, work, dir, workload string) error {
 	return makeDisk(ctx, filepath.Join(work, "files"), image.DiskBase)
 }
 
-// lock waits for another builder.
+// lock takes an exclusive file lock on path, waiting for any other builder to release it.
 func lock(path string) (unlock func(), err error) {
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {

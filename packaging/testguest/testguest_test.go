@@ -17,8 +17,8 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// TestGuest takes the guest through its life, as an outsider sees it: three boots,
-// which are what it costs.
+// TestGuest tests the guest's life cycle from the outside. The checks share three boots, because
+// booting dominates the run time.
 func TestGuest(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, 2)
@@ -81,7 +81,7 @@ func TestGuest(t *testing.T) {
 	}
 }
 
-// echo asks over UDP, which may lose a datagram.
+// checkEcho requests the guest's status over UDP, and retries because a datagram may be lost.
 func echo(t *testing.T, m *machine, token string) {
 	conn, err := net.Dial("udp", m.echo)
 	if err != nil {
@@ -106,7 +106,7 @@ func echo(t *testing.T, m *machine, token string) {
 	})
 }
 
-// records reads what the guest tells at every step: each step once, in order.
+// checkStepDatagrams checks that the guest sends exactly one datagram per step, in order.
 func records(t *testing.T, m *machine, token string) {
 	var last work.Datagram
 	_ = m.records.SetReadDeadline(time.Now().Add(patience))
@@ -140,15 +140,15 @@ func secondLog(t *testing.T, m *machine) work.History {
 	return history
 }
 
-// olderDisk changes the disk under a running guest, as a bad failover would: it must
-// say so, and keep on saying it. In the end the disk is as it was.
+// checkStaleDiskDetected rolls a disk back under the running guest, as a faulty failover would. The
+// guest must report the corruption and keep reporting it. The disk is restored afterwards.
 func olderDisk(t *testing.T, m *machine) {
 	m.reach(20)
 	older, err := os.ReadFile(m.disks[1])
 	if err != nil {
 		t.Fatal(err)
 	}
-	now, err := m.ask() // it may be far beyond what was waited for
+	now, err := m.ask() // the counter may be far past 20
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +169,8 @@ func olderDisk(t *testing.T, m *machine) {
 	if !strings.Contains(status.Reason, "vdb and memory are of different instants") {
 		t.Errorf("reason: %s", status.Reason)
 	}
-	// Two threads of the guest tell it; the console may be the later one.
+	// The HTTP status and the console message come from different goroutines, so the console may
+	// lag.
 	m.await("the console says so", func() error {
 		console, err := os.ReadFile(m.serial())
 		if err == nil && !bytes.Contains(console, []byte("BROKEN")) {
@@ -178,7 +179,8 @@ func olderDisk(t *testing.T, m *machine) {
 		return err
 	})
 	m.stop()
-	// A record that the guest was about to write when its disk was exchanged is on the older one.
+	// A record that the guest was about to write during the swap has landed on the stale disk.
+	// Carry it over.
 	written, err := os.ReadFile(m.disks[1])
 	if err != nil {
 		t.Fatal(err)
@@ -194,7 +196,8 @@ func olderDisk(t *testing.T, m *machine) {
 	m.command("cont")
 }
 
-// TestVerifyDiskRefuses spoils a disk in the ways a bad replica would be.
+// TestVerifyDiskRejectsCorruption proves that VerifyDisk detects the kinds of damage that a faulty
+// replica would have.
 func TestVerifyDiskRefuses(t *testing.T) {
 	dir := t.TempDir()
 	log := make([]byte, work.LogSize)
@@ -237,7 +240,7 @@ func TestVerifyDiskRefuses(t *testing.T) {
 			t.Errorf("%s: passes: %s", name, report)
 		}
 	}
-	// A file system that was damaged: the root directory's inode is gone.
+	// Damage the file system by clearing the root directory's inode.
 	if err := run(t.Context(), "", nil, "debugfs", "-w", "-R", "clri /", good); err != nil {
 		t.Fatal(err)
 	}
@@ -246,14 +249,15 @@ func TestVerifyDiskRefuses(t *testing.T) {
 	}
 }
 
-// TestBuildTogether runs builders at once, over what a killed one left behind.
+// TestConcurrentBuilds proves that concurrent builders return the same image and remove the work
+// directory of a killed builder.
 func TestBuildTogether(t *testing.T) {
 	dir := t.TempDir()
 	left := filepath.Join(dir, "work-123", "kernel")
 	if err := os.MkdirAll(left, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	// A copy of the image in the cache: this is not a test of the download.
+	// Seed the cache with a copy of the image, because this test is not about downloading.
 	kept, err := Build(t.Context(), cache(t))
 	if err != nil {
 		t.Fatal(err)

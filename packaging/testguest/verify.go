@@ -11,12 +11,12 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// LogName is the file of records on the guest's first disk.
+// LogName is the name of the workload's record log on the guest's first disk.
 const LogName = "log"
 
-// VerifyDisk looks at a raw image of the guest's first disk, on a copy: the
-// journal is replayed, the file system must be clean, and the records one
-// unbroken chain. It returns what it found in words.
+// VerifyDisk checks a copy of a raw image of the guest's first disk. After journal replay the file
+// system must be clean and the log's records must form an unbroken chain. It returns a
+// human-readable summary.
 func VerifyDisk(ctx context.Context, image string) (string, error) {
 	dir, err := os.MkdirTemp("", "verify-")
 	if err != nil {
@@ -27,7 +27,7 @@ func VerifyDisk(ctx context.Context, image string) (string, error) {
 	if err := run(ctx, "", nil, "cp", "--sparse=always", image, disk); err != nil {
 		return "", err
 	}
-	// Exit status 1 says that something was done: the journal was replayed.
+	// Exit status 1 means that e2fsck changed the file system, here by replaying the journal.
 	if out, err := exec.CommandContext(ctx, "e2fsck", "-y", "-E", "journal_only", disk).CombinedOutput(); err != nil {
 		if exit, ok := err.(*exec.ExitError); !ok || exit.ExitCode() != 1 {
 			return "", fmt.Errorf("replay the journal of %s: %w: %s", image, err, out)
@@ -46,8 +46,8 @@ func VerifyDisk(ctx context.Context, image string) (string, error) {
 	return "file system clean, " + found, nil
 }
 
-// VerifyLog looks at a log of the workload, a file or the whole of a further
-// disk: its records must be one unbroken chain.
+// VerifyLog checks that the records in a workload log form an unbroken chain, and returns a
+// human-readable summary. The log is a file or the raw image of an additional disk.
 func VerifyLog(_ context.Context, log string) (string, error) {
 	file, err := os.Open(log)
 	if err != nil {

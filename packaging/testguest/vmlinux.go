@@ -11,8 +11,9 @@ import (
 	"slices"
 )
 
-// packed are the ways a kernel is packed: how it begins, who unpacks it from
-// standard input, and how many bytes of the kernel's own are behind it.
+// compressionFormats lists the supported kernel compression formats: the magic number, the command
+// that decompresses standard input, and the number of bytes that the kernel build appends to the
+// stream.
 var packed = []struct {
 	magic   string
 	program []string
@@ -23,9 +24,9 @@ var packed = []struct {
 	{"\x1f\x8b", []string{"gzip", "-d", "-c"}, 0},
 }
 
-// unpackKernel writes the kernel that a bzImage holds to path: the guest would
-// unpack it under emulation, a fifth of its way up. QEMU starts it by its PVH
-// entry. One that is packed in another way is taken as it is.
+// unpackKernel extracts and strips the vmlinux in a bzImage and writes it to path. QEMU boots the
+// result through its PVH entry point. Decompressing in the emulated guest would take a fifth of the
+// boot time. A bzImage with an unknown compression format is copied unchanged.
 func unpackKernel(ctx context.Context, bzImage, path string) error {
 	image, err := os.ReadFile(bzImage)
 	if err != nil {
@@ -53,8 +54,8 @@ func unpackKernel(ctx context.Context, bzImage, path string) error {
 	return os.WriteFile(path, image, 0o644)
 }
 
-// payloadOf finds the packed kernel, as the kernel's Documentation/arch/x86/boot.rst
-// says since protocol 2.08.
+// payloadOf returns the compressed kernel in a bzImage of boot protocol 2.08 or later. See the
+// kernel's Documentation/arch/x86/boot.rst.
 func payloadOf(image []byte) ([]byte, error) {
 	const sectors, signature, version, offset = 0x1f1, 0x202, 0x206, 0x248
 	if len(image) < offset+8 || !slices.Equal(image[signature:signature+4], []byte("HdrS")) || binary.LittleEndian.Uint16(image[version:]) < 0x208 {

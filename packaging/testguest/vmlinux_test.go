@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// bzImageOf is as much of a bzImage as there is to find a payload by.
+// bzImageOf wraps payload in the minimal bzImage header that payloadOf needs.
 func bzImageOf(payload []byte) []byte {
 	image := make([]byte, 3*512)
 	image[0x1f1] = 2
@@ -21,8 +21,8 @@ func bzImageOf(payload []byte) []byte {
 	return append(append(image, make([]byte, 16)...), payload...)
 }
 
-// TestUnpackKernel: however a kernel is packed, it comes out, with what it needs; what is
-// packed in an unknown way is taken whole, and what is none is refused.
+// TestUnpackKernel proves that a kernel in any supported compression format is extracted and
+// stripped, that an unknown format is copied unchanged, and that an invalid image is rejected.
 func TestUnpackKernel(t *testing.T) {
 	kernel := elfOf(t)
 	slimmed, err := slim(kernel)

@@ -15,13 +15,13 @@ import (
 	"time"
 )
 
-// TestWatchdog runs the product's guard and the keeper of the watchdog on Debian's
-// kernel with its softdog. A host that is cut off lives; one whose guard is stopped
-// is reset within what a takeover allows.
+// TestWatchdog runs vmctl's guard and watchdog daemon on Debian's kernel with softdog. It proves
+// that an isolated host is not reset, and that a host whose guard is stuck is reset within the time
+// that a failover allows.
 //
-// The machine's time is its instructions, not the host's clock: milliseconds are
-// judged, and on a busy host an emulated processor stands still for longer than they
-// leave. Where it would only wait, its time leaps.
+// QEMU runs with -icount, so the guest's clock counts instructions and skips idle time. The test
+// checks a margin of milliseconds, and on a busy host an emulated CPU can stall for longer than
+// that in real time.
 func TestWatchdog(t *testing.T) {
 	image, err := Build(t.Context(), cache(t))
 	if err != nil {
@@ -64,8 +64,8 @@ func TestWatchdog(t *testing.T) {
 	}
 }
 
-// trialLines are what the trial said, and when it was last alive, in ms after the
-// deadline.
+// trialLines returns the console lines that watchdogtrial printed, and the time of its last sign of
+// life in milliseconds after the lease deadline.
 func trialLines(said []byte) (lines string, last int) {
 	last = 1 << 20
 	for line := range strings.Lines(strings.ReplaceAll(string(said), "\r", "")) {
@@ -77,8 +77,8 @@ func trialLines(said []byte) (lines string, last int) {
 	return lines, last
 }
 
-// withTrial is the test guest with another workload: the kernel unpacks one archive
-// after the other, and the later file wins.
+// writeTrialInitrd writes a copy of the base initramfs in which watchdogtrial replaces the
+// workload. The kernel extracts concatenated archives in order, so the later file wins.
 func withTrial(t *testing.T, base, initrd, dir string) error {
 	program := filepath.Join(dir, "trial")
 	err := run(t.Context(), "", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", program, "vmctl/packaging/testguest/watchdogtrial")

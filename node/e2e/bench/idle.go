@@ -11,11 +11,11 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// idleTime is how long a quiet agent is watched.
+// idleTime is the length of the measurement window.
 const idleTime = 30 * time.Second
 
-// idle measures an agent that looks after one unprotected guest in a cluster
-// with a witness: resident memory and processor time.
+// measureIdle measures the resident memory and CPU time of both agents, the witness and the guard
+// while the cluster runs one unprotected guest. It returns a Markdown report.
 func idle(ctx context.Context, binary string, files lab.GuestFiles) (table string, err error) {
 	err = inLab(ctx, binary, func(l *lab.Lab) error {
 		if err := l.Form(ctx); err != nil {
@@ -65,7 +65,7 @@ func idle(ctx context.Context, binary string, files lab.GuestFiles) (table strin
 	return table, err
 }
 
-// stat gives the fields of /proc/PID/stat behind the program's name.
+// procStatFields returns the fields of /proc/PID/stat that follow the command name.
 func stat(pid int) ([]string, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -75,7 +75,7 @@ func stat(pid int) ([]string, error) {
 	return strings.Fields(text[strings.LastIndexByte(text, ')')+1:]), nil
 }
 
-// cpuTime is utime + stime; the kernel counts in hundredths of a second.
+// cpuTime returns a process's utime + stime, which the kernel counts in units of 10 ms.
 func cpuTime(pid int) (time.Duration, error) {
 	fields, err := stat(pid)
 	if err != nil {
@@ -92,7 +92,7 @@ func cpuTime(pid int) (time.Duration, error) {
 	return time.Duration(ticks) * 10 * time.Millisecond, nil
 }
 
-// resident is VmRSS in bytes.
+// residentBytes returns a process's VmRSS in bytes.
 func resident(pid int) (int64, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {

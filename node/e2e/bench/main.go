@@ -35,7 +35,7 @@ func run(ctx context.Context) error {
 	return os.WriteFile(filepath.Join(root, "bench", "idle.md"), []byte(table), 0o644)
 }
 
-// inLab runs measure in a lab of its own.
+// inLab runs measure in a new lab and then closes the lab.
 func inLab(ctx context.Context, binary string, measure func(*lab.Lab) error) error {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {

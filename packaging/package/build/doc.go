@@ -1,4 +1,4 @@
-// Command build makes the packages and prints where they are:
+// Command build builds the .deb and .rpm packages and prints their paths:
 //
 //	go run ./packaging/package/build -version 1.2.3 -out dist
 package main

@@ -1,2 +1,2 @@
-// Command build makes the test guest. It is `make guest`.
+// Command build builds the test guest. Run it with `make guest`.
 package main

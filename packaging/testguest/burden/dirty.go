@@ -8,22 +8,21 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// dirtier rewrites pages of memory, one after the other with a stride, so that
-// each is new for a long while.
+// dirtier rewrites memory pages with a large stride, so that no page is written again for a long
+// time.
 type dirtier struct {
 	memory []byte
 	orders chan order
 }
 
-// order is how much to write.
+// dirtyConfig sets the rate and pattern of memory writes.
 type order struct {
-	rate     int // bytes a second
-	together int // neighbouring pages that are written one after the other
+	rate     int // bytes per second
+	together int // contiguous pages per run
 }
 
-// dirty writes rate bytes a second from now on, all over so many bytes of
-// memory (whole pages of them), which the first request takes: single pages, or so many
-// together.
+// dirty sets the rate and pattern at which memory is dirtied from now on. The first call allocates
+// and fills memory bytes, rounded down to whole pages; later calls ignore that argument.
 func (b *burden) dirty(memory int, o order) error {
 	if b.writer == nil {
 		b.writer = &dirtier{memory: work.Aligned(max(memory, work.PageSize) / work.PageSize * work.PageSize), orders: make(chan order)}
@@ -37,8 +36,8 @@ func (b *burden) dirty(memory int, o order) error {
 	return nil
 }
 
-// page fills a page with what compresses as badly as most data does by half:
-// every other word is random.
+// fillPage fills a page with data that compresses to about half, like typical data: every other
+// 64-bit word is random.
 func (d *dirtier) page(at int) {
 	seed := rand.Uint64()
 	for i := at; i < at+work.PageSize; i += 16 {
@@ -47,7 +46,8 @@ func (d *dirtier) page(at int) {
 	}
 }
 
-// work writes what is due every few milliseconds; what a pause made late is left out.
+// run writes the pages that are due every 5 ms. After a pause it catches up on at most 0.1 s of
+// writes.
 func (d *dirtier) work() {
 	ticker := time.NewTicker(5 * time.Millisecond)
 	now, area, written, due, last := order{together: 1}, 0, 0, 0.0, time.Now()

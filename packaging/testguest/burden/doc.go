@@ -1,7 +1,9 @@
-// Command burden is what the test guest does in benches, in place of its
-// workload: what it is told over HTTP, and nothing else.
+// Command burden is the load generator that replaces the test guest's workload in benchmarks. It
+// does only what is requested over HTTP:
+//   - /write writes to the second disk.
+//   - /sqlite commits transactions on the first disk with Debian's sqlite3.
+//   - /dirty dirties memory.
+//   - /talk sends datagrams.
 //
-// /write writes to the second disk, /sqlite has Debian's sqlite3 commit
-// transactions on the first, /dirty writes to memory, /talk sends datagrams. It
-// must not know what is measured.
+// It must not know what is being measured.
 package main

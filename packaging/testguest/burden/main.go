@@ -18,9 +18,9 @@ func main() {
 	}
 }
 
-// Result is what one request has done.
+// Result is the JSON response to a load request.
 type Result struct {
-	Took []float64 `json:"took"` // microseconds of each operation, by the guest's clock
+	Took []float64 `json:"took"` // latency of each operation in microseconds, by the guest's clock
 }
 
 func run() error {
@@ -45,13 +45,13 @@ func run() error {
 	return http.ListenAndServe(":80", mux)
 }
 
-// burden keeps what one request leaves for the next.
+// generator holds the state that persists between requests.
 type burden struct {
 	sqlite *sqlite
 	writer *dirtier
 }
 
-// number reads a parameter; one that is no number is 0.
+// intParam returns a query parameter as an integer, or 0 if it is not a number.
 func number(r *http.Request, name string) int {
 	n, _ := strconv.Atoi(r.FormValue(name))
 	return n

@@ -12,17 +12,17 @@ import (
 	"time"
 )
 
-// sqlite is a database that stays open between requests.
+// sqlite is a sqlite3 process that keeps the database open between requests.
 type sqlite struct {
 	in  io.Writer
 	out *bufio.Reader
 }
 
-// rows of the table that is updated at random.
+// rows is the size of the table whose rows are updated at random.
 const rows = 20000
 
-// schema makes a database with a write-ahead log that is synced at each commit,
-// and a table of some megabytes.
+// schema creates a table of a few megabytes, and enables a write-ahead log that is synced on every
+// commit.
 const schema = `pragma journal_mode=wal; pragma synchronous=full;
 create table if not exists account(id integer primary key, balance integer, note text);
 create table if not exists journal(id integer primary key, account integer, note text);
@@ -49,7 +49,7 @@ func openSQLite() (*sqlite, error) {
 	return s, s.do(fmt.Sprintf(schema, rows), "ready")
 }
 
-// do runs statements until one gives the word.
+// do sends statements to sqlite3 and waits until it prints the line sentinel.
 func (s *sqlite) do(statements, word string) error {
 	if _, err := io.WriteString(s.in, statements); err != nil {
 		return err
@@ -65,8 +65,8 @@ func (s *sqlite) do(statements, word string) error {
 	}
 }
 
-// transactions commits one after the other for so long: a row is added to one
-// table, and one at random changed in another.
+// transactions commits transactions sequentially for span. Each inserts a row into one table and
+// updates a random row in another.
 func (b *burden) transactions(span time.Duration) (result Result, err error) {
 	if b.sqlite == nil {
 		if b.sqlite, err = openSQLite(); err != nil {
@@ -81,7 +81,7 @@ func (b *burden) transactions(span time.Duration) (result Result, err error) {
 			return result, err
 		}
 		result.Took = append(result.Took, float64(time.Since(start).Nanoseconds())/1000)
-		// The journal stays small: the disk is.
+		// Trim the journal table occasionally, because the disk is small.
 		if id%512 == 0 {
 			if err := b.sqlite.do("delete from journal where id < (select max(id) from journal) - 2000; select 'swept';\n", "swept"); err != nil {
 				return result, err

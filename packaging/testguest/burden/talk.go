@@ -6,13 +6,14 @@ import (
 	"time"
 )
 
-// talk sends so many datagrams a second to an address, until the guest ends.
+// startDatagrams starts sending rate datagrams per second to an address, until the guest shuts
+// down.
 func talk(to string, rate int) error {
 	addr, err := net.ResolveUDPAddr("udp4", to)
 	if err != nil || rate <= 0 {
 		return errors.Join(errors.New("talk needs an address and a rate"), err)
 	}
-	conn, err := net.ListenUDP("udp4", nil) // one that is connected fails where nobody listens
+	conn, err := net.ListenUDP("udp4", nil) // a connected socket would fail if nothing listens there
 	if err != nil {
 		return err
 	}

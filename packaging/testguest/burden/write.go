@@ -12,11 +12,10 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// disk is what /write writes to.
+// disk is the device that /write writes to.
 const disk = "/dev/vdb"
 
-// write writes past the page cache, each write durable when it returns, for so
-// long, with depth of them under way at once.
+// write issues direct, synchronous writes of size bytes at the given queue depth for span.
 func (b *burden) write(size, depth int, random bool, span time.Duration) (Result, error) {
 	file, err := os.OpenFile(disk, os.O_RDWR|unix.O_DIRECT|unix.O_DSYNC, 0)
 	if err != nil {

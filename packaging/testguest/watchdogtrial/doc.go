@@ -1,4 +1,4 @@
-// Command watchdogtrial is what a test guest does in the trial of the watchdog: the
-// product's guard and keeper, on a real kernel with a real device. It says on its
-// console what it sees, step by step, and ends by having the guest reset.
+// Command watchdogtrial replaces the test guest's workload in the watchdog test. It runs vmctl's
+// guard and watchdog daemon on a real kernel with a real watchdog device, reports each step on the
+// console, and finally lets the watchdog reset the machine.
 package main

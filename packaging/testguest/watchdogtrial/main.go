@@ -61,7 +61,8 @@ func trial(ctx context.Context) error {
 	return nil
 }
 
-// isolated lets a lease end: the guest is frozen, the host lives on.
+// testLeaseExpiry lets a lease expire. The guard must freeze the guest, and the host must not be
+// reset.
 func isolated(ctx context.Context, agent *watchdog.Client) error {
 	guest, err := begin(ctx, agent, "one")
 	if err != nil {
@@ -83,7 +84,8 @@ func isolated(ctx context.Context, agent *watchdog.Client) error {
 	return errors.Join(renew(ctx, guest, time.Second), guest.Kill(ctx))
 }
 
-// disarmed waits longer than the device would after the last guest's end.
+// testDisarm waits past the device's timeout after the last guest has exited. The host must not be
+// reset.
 func disarmed(ctx context.Context, agent *watchdog.Client) error {
 	if err := until(func() error { return is(ctx, agent, false) }); err != nil {
 		return err
@@ -93,7 +95,7 @@ func disarmed(ctx context.Context, agent *watchdog.Client) error {
 	return nil
 }
 
-// stuck stops a guard: nothing but the device can stop the guest.
+// testStuckGuard stops a guard with SIGSTOP, so that only a watchdog reset can stop the guest.
 func stuck(ctx context.Context, agent *watchdog.Client) error {
 	guest, err := begin(ctx, agent, "two")
 	if err != nil {

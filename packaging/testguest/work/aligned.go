@@ -5,15 +5,15 @@ import (
 	"unsafe"
 )
 
-// Aligned is a zeroed buffer on a page boundary, as direct I/O wants it.
+// AlignedBuffer returns a zeroed, page-aligned buffer, as direct I/O requires.
 func Aligned(size int) []byte {
 	b := make([]byte, size+PageSize)
 	skip := -uintptr(unsafe.Pointer(unsafe.SliceData(b))) % PageSize
 	return b[skip:][:size:size]
 }
 
-// HalfRandom is a buffer that a compressor makes half as large: each page of it is random
-// data, then zeroes.
+// HalfRandomBuffer returns a buffer that compresses to half its size: each page is half random data
+// and half zeroes.
 func HalfRandom(size int) []byte {
 	b, random := Aligned(size), rand.NewChaCha8([32]byte{})
 	for at := 0; at+PageSize <= size; at += PageSize {

@@ -7,11 +7,11 @@ import (
 	"encoding/hex"
 )
 
-// Token tells one run of a guest from every other. It is made at the guest's
-// start and held in memory only: whoever shows it again was resumed.
+// Token identifies one boot of a guest. It is generated at startup and never restored from disk, so
+// a guest that presents the same token was resumed rather than rebooted.
 type Token [16]byte
 
-// NewToken is a random token.
+// NewToken returns a random token.
 func NewToken() Token {
 	var t Token
 	_, _ = rand.Read(t[:]) // never fails on Linux
@@ -20,16 +20,16 @@ func NewToken() Token {
 
 func (t Token) String() string { return hex.EncodeToString(t[:]) }
 
-// Chain is the hash over everything that was done so far.
+// Chain is the running hash over all steps so far.
 type Chain [sha256.Size]byte
 
 func (c Chain) String() string { return hex.EncodeToString(c[:]) }
 
-// Sample is a piece of the guest's memory.
+// Sample is a 32-byte excerpt of the guest's memory.
 type Sample [32]byte
 
-// Start is the chain of a new run on disks whose last record had the chain
-// last (zero on empty disks).
+// StartChain returns the initial chain of a boot. last is the chain of the last record on disk, or
+// zero if the disks are empty.
 func Start(last Chain, token Token) Chain {
 	h := sha256.New()
 	h.Write([]byte("start"))
@@ -38,7 +38,7 @@ func Start(last Chain, token Token) Chain {
 	return Chain(h.Sum(nil))
 }
 
-// Link is the chain after a step.
+// NextChain returns the chain after one step.
 func Link(previous Chain, counter uint64, sample Sample) Chain {
 	h := sha256.New()
 	h.Write(previous[:])

@@ -1,18 +1,17 @@
-// Package work is what the test guest does all day, and how its traces are
-// checked: a counter, a hash chain over the guest's memory, and a log of
-// records on its disks.
+// Package work implements the test guest's self-checking workload: a step counter, a hash chain
+// over the guest's memory, and a log of records on its disks.
 //
-// Memory, chain and disks all tell the same number, so a guest that was put
-// together from pieces of different instants finds out by itself, at its next
-// step, and says so for ever after (Status.Broken).
+// Memory, chain and disks all encode the same step count. A guest restored from memory and disks of
+// different points in time therefore detects the mismatch at its next step, and reports it
+// permanently in Status.Broken.
 //
-// The package must not know how the guest is booted or who watches it. It is
-// used on both sides: inside the guest by the workload, outside by the tests
-// that read the guest's disks after it is gone.
+// The package must not know how the guest is booted or observed. It is used both inside the guest
+// by the workload, and outside by tests that read the disks of a stopped guest.
 //
 // Invariants:
-//   - The content of every page of the Memory follows from the token, the
-//     page's number and how many pages were written so far.
-//   - In the Log the place after the last record is zero.
-//   - A record proves itself: checksum, link to the one before, memory sample.
+//   - The content of each Memory page is determined by the token, the page number and the total
+//     number of pages written.
+//   - In a Log, the slot after the last record is zero.
+//   - A record is self-validating: it has a checksum, a link to its predecessor and a memory
+//     sample.
 package work

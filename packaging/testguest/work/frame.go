@@ -5,19 +5,19 @@ import (
 	"encoding/binary"
 )
 
-// Frames is how many frames of a kind are sent, one after the other.
+// FrameCount is the number of Ethernet frames that the guest sends for each kind.
 const Frames = 200
 
-// FrameKinds are the kinds, and how long their frames are.
+// FrameKinds maps each kind of test frame to its approximate payload size in bytes.
 var FrameKinds = map[string]int{"plain": 600, "vlan": 600, "multicast": 600, "jumbo": 8900}
 
-// What a frame is known by: its protocol, which is for experiments, and its VLAN.
+// Test frames use the local experimental EtherType and, if tagged, this VLAN ID.
 const (
 	FrameProtocol = 0x88b5
 	FrameVLAN     = 42
 )
 
-// Frame is the n-th frame of a kind, from a card with this address.
+// Frame returns the n-th Ethernet frame of a kind, with source MAC address from.
 func Frame(kind string, n int, from []byte) []byte {
 	to := []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 	if kind == "multicast" {
@@ -31,14 +31,15 @@ func Frame(kind string, n int, from []byte) []byte {
 	return append(frame, FrameContent(kind, n)...)
 }
 
-// FrameContent is what the n-th frame carries: its kind, its number, and more that follows from
-// them.
+// FramePayload returns the payload of the n-th frame of a kind: the kind, the number, and filler
+// derived from both.
 func FrameContent(kind string, n int) []byte {
 	content := binary.BigEndian.AppendUint32(append([]byte(kind), 0), uint32(n))
 	return append(content, bytes.Repeat([]byte{byte(n), byte(n >> 8), 7}, FrameKinds[kind]/3)...)
 }
 
-// FrameNumber reads what FrameContent has made; false: it is something else, or not whole.
+// FrameNumber returns the number in a payload built by FramePayload. ok is false if content is of
+// another kind, truncated or corrupt.
 func FrameNumber(kind string, content []byte) (n int, ok bool) {
 	head := append([]byte(kind), 0)
 	if !bytes.HasPrefix(content, head) || len(content) < len(head)+4 {

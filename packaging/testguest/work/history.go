@@ -5,23 +5,22 @@ import (
 	"fmt"
 )
 
-// LogSlots is the number of records a log holds; then it begins anew.
+// LogSlots is the number of record slots in a log, which is a ring buffer.
 const LogSlots = 4096
 
 // LogSize is the size of a log in bytes.
 const LogSize = LogSlots * RecordSize
 
-// History is what a log says.
+// History summarizes the records in a log.
 type History struct {
-	Records int    // in the log now
+	Records int    // number of records currently in the log
 	First   Record // oldest
 	Last    Record // newest; zero in an empty log
 }
 
-// ReadHistory checks a whole log, as found on a disk whose guest is off: every
-// record true in itself and following the one before, none missing, nothing
-// beyond the last. A write that a crash cut in two passes, as the two sectors
-// may land in any order; nothing else does.
+// ReadHistory validates a complete log from the disk of a stopped guest. Every record must be valid
+// and follow its predecessor, with no gaps and nothing after the last record. The only tolerated
+// damage is an append torn by a crash, because its two sectors may reach the disk in either order.
 func ReadHistory(log []byte) (History, error) {
 	slots := uint64(len(log) / RecordSize)
 	records := make([]*Record, slots)
@@ -53,7 +52,8 @@ func ReadHistory(log []byte) (History, error) {
 	return h, h.walk(records)
 }
 
-// walk goes back from the newest record and expects to meet all of them.
+// walk follows the chain backwards from the newest record, and fails unless it reaches every record
+// in the log.
 func (h *History) walk(records []*Record) error {
 	slots := uint64(len(records))
 	h.First = h.Last
@@ -72,19 +72,19 @@ func (h *History) walk(records []*Record) error {
 	if met != h.Records {
 		return fmt.Errorf("record %d is the newest, %d records lead to it, but the log holds %d", h.Last.Sequence, met, h.Records)
 	}
-	// One slot is the zero after the newest; a second one when the newest of
-	// all was cut off.
+	// A full log lacks one record for the zero slot after the newest record, and a second if the
+	// last append was torn.
 	if want := min(h.Last.Sequence, slots-2); uint64(met) < want {
 		return fmt.Errorf("record %d is missing: the log holds only %d records up to %d", h.First.Sequence-1, met, h.Last.Sequence)
 	}
 	return nil
 }
 
-// slot is where a record goes.
+// slot returns the index of the slot for a sequence number.
 func slot(sequence, slots uint64) uint64 { return (sequence - 1) % slots }
 
 var zero [RecordSize]byte
 
-// isZero says whether a sector has nothing. Byte by byte a new log would cost a
-// guest whose processor is translated a tenth of a second.
+// isZero reports whether a sector is all zeroes. A byte-by-byte loop over an empty log would take
+// 0.1 s under emulation.
 func isZero(sector []byte) bool { return bytes.Equal(sector, zero[:]) }

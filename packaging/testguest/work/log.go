@@ -6,25 +6,25 @@ import (
 	"io"
 )
 
-// File is a disk or a file on one, opened past the page cache.
+// File is a block device or a file, opened for direct I/O.
 type File interface {
 	io.ReaderAt
 	io.WriterAt
 }
 
-// Log appends records to a file, and looks before each one whether the file
-// still is what the guest's memory says.
+// Log appends records to a File. Before each append it verifies that the file still matches the
+// state in the guest's memory.
 type Log struct {
 	name   string
 	file   File
 	slots  uint64
 	last   Record
-	before Record // the one before last, if this process has written last
-	buffer []byte // three sectors, page aligned for direct I/O
+	before Record // the predecessor of last, if this process wrote last
+	buffer []byte // page-aligned buffer for direct I/O of up to three sectors
 }
 
-// OpenLog reads and checks what the file holds. The buffer is used for all
-// later I/O: a page, aligned.
+// OpenLog reads and validates the log in file. buffer must be one aligned page, and is used for all
+// later I/O.
 func OpenLog(name string, file File, slots int, buffer []byte) (*Log, History, error) {
 	content := Aligned(slots * RecordSize)
 	if _, err := file.ReadAt(content, 0); err != nil {
@@ -35,7 +35,7 @@ func OpenLog(name string, file File, slots int, buffer []byte) (*Log, History, e
 		return nil, h, fmt.Errorf("%s: %w", name, err)
 	}
 	l := &Log{name: name, file: file, slots: uint64(slots), last: h.Last, buffer: buffer}
-	// A crash may have cut off the zero after the last record.
+	// A crash may have lost the zero sector after the last record.
 	clear(buffer[:RecordSize])
 	if err := l.write(slot(h.Last.Sequence+1, l.slots), buffer[:RecordSize]); err != nil {
 		return nil, h, err
@@ -43,11 +43,10 @@ func OpenLog(name string, file File, slots int, buffer []byte) (*Log, History, e
 	return l, h, nil
 }
 
-// Last is the newest record.
+// Last returns the newest record.
 func (l *Log) Last() Record { return l.last }
 
-// Append checks the file against the last record and writes the next one and
-// the zero after it.
+// Append verifies the file with Check and then writes r, followed by a zero sector.
 func (l *Log) Append(r Record) error {
 	if err := l.Check(); err != nil {
 		return err
@@ -62,10 +61,10 @@ func (l *Log) Append(r Record) error {
 	return nil
 }
 
-// Check reads the last two records and the place after them back from the disk, all
-// at once where they are neighbours: each read costs a guest whose processor is
-// translated a millisecond. The last one alone would not do: a write that was under
-// way when the disk was exchanged lands on the other one.
+// Check reads the last two records and the following slot back from the disk, and fails if they
+// differ from what was written. Adjacent slots are read together, because each read takes a
+// millisecond under emulation. Checking only the last record is not enough: a write that was in
+// flight when the disk was swapped lands on the new disk.
 func (l *Log) Check() error {
 	if l.last.Sequence == 0 {
 		return l.checkNext(slot(1, l.slots))
@@ -91,7 +90,7 @@ func (l *Log) Check() error {
 	return l.checkNext(0)
 }
 
-// checkNext reads the place after the last record.
+// checkNext reads the slot after the last record and verifies that it is zero.
 func (l *Log) checkNext(at uint64) error {
 	sector := l.buffer[:RecordSize]
 	if err := l.read(at, sector); err != nil {
@@ -100,7 +99,7 @@ func (l *Log) checkNext(at uint64) error {
 	return l.isFree(sector)
 }
 
-// isFree says whether what stands after the last record is nothing.
+// checkZero returns an error unless sector, the slot after the last record, is zero.
 func (l *Log) isFree(sector []byte) error {
 	if !isZero(sector) {
 		return fmt.Errorf("%s and memory are of different instants: after record %d (counter %d) the disk holds %s",
@@ -116,7 +115,7 @@ func (l *Log) read(at uint64, sectors []byte) error {
 	return nil
 }
 
-// write writes sectors from slot at on, going round at the end of the log.
+// write writes sectors starting at slot at, wrapping around at the end of the log.
 func (l *Log) write(at uint64, sectors []byte) error {
 	for len(sectors) > 0 {
 		n := min(uint64(len(sectors)), (l.slots-at)*RecordSize)

@@ -8,18 +8,18 @@ import (
 // PageSize is the size of a page of guest memory.
 const PageSize = 4096
 
-// Memory is a buffer whose pages are rewritten in turn. What a page must hold
-// follows from the token, its number and the count of pages written so far, so
-// a page of another instant is noticed.
+// Memory is a buffer whose pages are rewritten round-robin. A page's expected content is derived
+// from the token, the page number and the total number of pages written, so a page from another
+// point in time is detected.
 type Memory struct {
 	token   Token
 	bytes   []byte
 	pages   uint64
 	written uint64 // pages rewritten since the start
-	next    uint64 // page the sweep checks next
+	next    uint64 // the page that Sweep checks next
 }
 
-// NewMemory fills bytes, whole pages and at least one, with their first content.
+// NewMemory initializes bytes, which must consist of one or more whole pages.
 func NewMemory(token Token, bytes []byte) *Memory {
 	m := &Memory{token: token, bytes: bytes, pages: uint64(len(bytes) / PageSize)}
 	for page := range m.pages {
@@ -28,7 +28,7 @@ func NewMemory(token Token, bytes []byte) *Memory {
 	return m
 }
 
-// Dirty rewrites the next n pages, each checked before it is overwritten.
+// Dirty verifies and then rewrites the next n pages.
 func (m *Memory) Dirty(n int) error {
 	for range n {
 		page := m.written % m.pages
@@ -41,7 +41,7 @@ func (m *Memory) Dirty(n int) error {
 	return nil
 }
 
-// Sweep checks the next n pages, so that all are checked now and then.
+// Sweep verifies the next n pages round-robin, so that every page is checked periodically.
 func (m *Memory) Sweep(n int) error {
 	for range n {
 		if err := m.check(m.next); err != nil {
@@ -52,7 +52,7 @@ func (m *Memory) Sweep(n int) error {
 	return nil
 }
 
-// Sample is the piece of memory that the next link holds.
+// Sample returns the excerpt of memory to hash into the chain link after previous.
 func (m *Memory) Sample(previous Chain) Sample {
 	page, offset := place(previous, m.pages)
 	return Sample(m.page(page)[offset:])
@@ -74,7 +74,7 @@ func (m *Memory) check(page uint64) error {
 	return nil
 }
 
-// ExpectedSample is what Sample must have given after written pages.
+// ExpectedSample returns what Memory.Sample must return after written pages have been rewritten.
 func ExpectedSample(token Token, previous Chain, pages, written uint64) Sample {
 	var s Sample
 	page, offset := place(previous, pages)
@@ -85,15 +85,15 @@ func ExpectedSample(token Token, previous Chain, pages, written uint64) Sample {
 	return s
 }
 
-// place is where the sample of the next link is taken: unforeseeable, 32 bytes
-// on an 8-byte boundary.
+// samplePosition derives the position of the next link's sample from the chain, which makes the
+// position unpredictable. A sample is 32 bytes long and aligned.
 func place(c Chain, pages uint64) (page uint64, offset int) {
 	page = binary.LittleEndian.Uint64(c[:]) % pages
 	offset = int(binary.LittleEndian.Uint64(c[8:]) % (PageSize / 32) * 32)
 	return page, offset
 }
 
-// generation is how often a page was rewritten when written pages were, in turn.
+// generation returns how often page has been rewritten after written round-robin page writes.
 func generation(page, pages, written uint64) uint64 {
 	return (written + pages - 1 - page) / pages
 }
@@ -112,8 +112,7 @@ func seed(token Token, page, generation uint64) uint64 {
 
 func word(seed uint64, offset int) uint64 { return mix(seed + uint64(offset)) }
 
-// mix spreads its input over 64 bits (splitmix64): cheap even in a guest whose
-// processor is translated.
+// mix is the splitmix64 finalizer, which is cheap even under emulation.
 func mix(x uint64) uint64 {
 	x += 0x9e3779b97f4a7c15
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9

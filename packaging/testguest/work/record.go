@@ -7,32 +7,31 @@ import (
 	"hash/crc32"
 )
 
-// RecordSize is the size of a record on disk: one sector, which disks write
-// whole or not at all.
+// RecordSize is the size of a record on disk. It is one sector, which disks write atomically.
 const RecordSize = 512
 
 var magic = [8]byte{'v', 'm', 'r', 'e', 'c', 'o', 'r', 'd'}
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// ErrRecord means that a sector holds no record, or a damaged one.
+// ErrInvalidRecord means that a sector holds no record or a damaged one.
 var ErrRecord = errors.New("not a record")
 
-// Record is one line of the log on a disk.
+// Record is one entry of the on-disk log.
 type Record struct {
-	Sequence uint64 // records since the disk was empty, from 1
-	Boot     uint32 // runs since the disk was empty, from 1
+	Sequence uint64 // record number since the disk was empty, starting at 1
+	Boot     uint32 // boot number since the disk was empty, starting at 1
 	Every    uint32 // steps between two records
-	Counter  uint64 // steps since the start of this run
+	Counter  uint64 // steps since this boot
 	Token    Token
-	Written  uint64 // pages of memory rewritten
-	Pages    uint32 // pages of memory
-	Previous Chain  // before this step
-	Chain    Chain  // after this step
-	Sample   Sample // of the memory, part of this step's link
+	Written  uint64 // total number of pages rewritten
+	Pages    uint32 // memory size in pages
+	Previous Chain  // chain before this step
+	Chain    Chain  // chain after this step
+	Sample   Sample // memory excerpt hashed into this step's link
 }
 
-// Append appends the record's RecordSize bytes to b.
+// Append appends the record's encoding, RecordSize bytes, to b.
 func (r Record) Append(b []byte) []byte {
 	start := len(b)
 	le := binary.LittleEndian
@@ -51,7 +50,8 @@ func (r Record) Append(b []byte) []byte {
 	return le.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 }
 
-// ParseRecord reads a sector. The record is whole, but not yet checked.
+// ParseRecord decodes a sector and verifies its magic number and checksum. Use Record.Check to
+// validate the content.
 func ParseRecord(sector []byte) (Record, error) {
 	var r Record
 	if len(sector) != RecordSize {
@@ -77,8 +77,8 @@ func ParseRecord(sector []byte) (Record, error) {
 	return r, nil
 }
 
-// Check says whether the record is true in itself: the memory sample is what
-// the memory had to hold then, and the chain follows from it.
+// Check returns an error unless the record is self-consistent: the sample must match the expected
+// memory content, and the chain must follow from the sample.
 func (r Record) Check() error {
 	switch {
 	case r.Sequence == 0 || r.Boot == 0 || r.Every == 0 || r.Pages == 0 || r.Counter == 0 || r.Counter%uint64(r.Every) != 0:
@@ -91,7 +91,7 @@ func (r Record) Check() error {
 	return nil
 }
 
-// Follows says whether r may be the record after earlier.
+// CheckFollows returns an error unless r is a valid successor of earlier.
 func (r Record) Follows(earlier Record) error {
 	if r.Sequence != earlier.Sequence+1 {
 		return fmt.Errorf("record %d follows record %d", r.Sequence, earlier.Sequence)

@@ -2,36 +2,36 @@ package work
 
 import "time"
 
-// Status is what the guest tells of itself, as JSON, over HTTP and the echo ports.
+// Status is the JSON document that the guest serves over HTTP and on UDP port 7.
 type Status struct {
 	Token   string    `json:"token"`
 	Counter uint64    `json:"counter"`
 	Chain   string    `json:"chain"`
-	Boots   uint32    `json:"boots"`          // runs since the disk was empty, this one counted
+	Boots   uint32    `json:"boots"`          // boots since the disk was empty, including this one
 	Uptime  float64   `json:"uptime_seconds"` // by the guest's clock
 	Broken  bool      `json:"broken"`
 	Reason  string    `json:"reason,omitempty"`
 	Memory  MemStatus `json:"memory"`
 	Disk    LogStatus `json:"disk"`
 	Clock   time.Time `json:"clock"`
-	// Sizes are those of the disks as the kernel sees them, by name, in bytes.
+	// Sizes maps disk names to their sizes in bytes, as the guest's kernel sees them.
 	Sizes map[string]int64 `json:"sizes"`
 }
 
-// MemStatus is how far the work on the memory is.
+// MemStatus reports the size of the workload's memory and the number of pages rewritten.
 type MemStatus struct {
 	Pages   uint64 `json:"pages"`
 	Written uint64 `json:"written"`
 }
 
-// LogStatus is how far the log on the disks is.
+// LogStatus reports the progress of the on-disk logs.
 type LogStatus struct {
 	Disks   int    `json:"disks"`
-	Records uint64 `json:"records"` // since the disk was empty
-	Counter uint64 `json:"counter"` // of the last record
+	Records uint64 `json:"records"` // records written since the disk was empty
+	Counter uint64 `json:"counter"` // counter of the last record; 0 if it is from an earlier boot
 }
 
-// Datagram is what the guest sends to its recorder at every step, as JSON.
+// Datagram is the JSON message that the guest sends to the recorder at every step.
 type Datagram struct {
 	Token   string `json:"token"`
 	Counter uint64 `json:"counter"`

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// disk is a file in memory.
+// disk is an in-memory File.
 type disk struct{ content []byte }
 
 func (d *disk) ReadAt(b []byte, at int64) (int, error) {
@@ -25,7 +25,7 @@ const testSlots = 16
 
 func newDisk() *disk { return &disk{content: make([]byte, testSlots*RecordSize)} }
 
-// boot starts a worker on disks, with 32 pages of memory.
+// boot starts a worker with 32 pages of memory on the given disks.
 func boot(t *testing.T, every int, disks ...*disk) *Worker {
 	t.Helper()
 	var logs []*Log
@@ -96,8 +96,8 @@ func TestBootGoesOnWithTheLog(t *testing.T) {
 	}
 }
 
-// TestMixedInstants puts a guest together from memory and disks of different
-// instants: whatever the way, it notices at the next step.
+// TestInconsistentStateIsDetected proves that a guest restored from memory and disks of different
+// points in time is detected, for each kind of mismatch.
 func TestMixedInstants(t *testing.T) {
 	tests := map[string]func(t *testing.T, w *Worker, a, b *disk){
 		"disk older by one record": func(t *testing.T, w *Worker, a, b *disk) {
@@ -138,7 +138,7 @@ func TestMixedInstants(t *testing.T) {
 			b.content[int(slot(w.logs[0].last.Sequence+1, testSlots))*RecordSize+511] = 1
 		},
 		"one page of memory older": func(t *testing.T, w *Worker, a, b *disk) {
-			page := w.memory.written % w.memory.pages // the next one to be rewritten
+			page := w.memory.written % w.memory.pages // the next page to be rewritten
 			was := slices.Clone(w.memory.page(page))
 			steps(t, w, 1)
 			copy(w.memory.page(page), was)
@@ -152,13 +152,13 @@ func TestMixedInstants(t *testing.T) {
 			w := boot(t, 1, a, b)
 			steps(t, w, 21)
 			mix(t, w, a, b)
-			for range 7 { // memory is swept in seven steps
+			for range 7 { // seven steps sweep all of memory
 				w.Step(3, 5)
 			}
 			if w.Broken() == nil && name != "chain older" {
 				t.Fatal("not noticed")
 			}
-			if name == "chain older" { // only the record on the disk tells
+			if name == "chain older" { // only the on-disk log reveals this
 				if _, err := ReadHistory(a.content); err == nil || !strings.Contains(err.Error(), "chain is broken") {
 					t.Fatalf("not noticed: %v", err)
 				}
@@ -219,8 +219,8 @@ func TestHistoryIsRefused(t *testing.T) {
 	}
 }
 
-// TestCutOffWrite is a power cut inside the two sectors of an append: either
-// may have landed, and the next boot goes on.
+// TestTornAppend proves that the next boot continues the log after a power cut between the two
+// sectors of an append, whichever sector was written.
 func TestCutOffWrite(t *testing.T) {
 	for _, count := range []int{5, testSlots - 1, testSlots, testSlots + 5, 2 * testSlots} {
 		for _, landed := range []string{"record", "zero"} {

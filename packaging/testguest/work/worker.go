@@ -2,7 +2,7 @@ package work
 
 import "fmt"
 
-// Worker takes the steps. One goroutine owns it.
+// Worker executes the workload's steps. It is not safe for concurrent use.
 type Worker struct {
 	token   Token
 	memory  *Memory
@@ -14,9 +14,8 @@ type Worker struct {
 	reason  error
 }
 
-// NewWorker begins a run on logs, all with the same history. Any number of
-// logs does, also none. A history that does not hold together makes a broken
-// worker, which counts on.
+// NewWorker starts a new boot on any number of logs, including none. All logs must have the same
+// history. If they do not, the worker starts out broken and only increments its counter.
 func NewWorker(token Token, memory *Memory, every int, logs []*Log) *Worker {
 	w := &Worker{token: token, memory: memory, every: uint64(every), logs: logs, boot: 1}
 	var last Record
@@ -33,8 +32,8 @@ func NewWorker(token Token, memory *Memory, every int, logs []*Log) *Worker {
 	return w
 }
 
-// catchUp makes the log end in last, as the first disk's does. A crash between
-// the two writes may have left it one record behind, no more.
+// catchUp makes the log end with last, the final record of the first disk. A crash between the
+// writes to the two disks can leave the log at most one record behind.
 func (l *Log) catchUp(last Record) error {
 	if l.last == last {
 		return nil
@@ -49,9 +48,9 @@ func (l *Log) catchUp(last Record) error {
 	return l.Append(last)
 }
 
-// Step does one unit of work: rewrites dirty pages of memory, checks sweep
-// other ones, and writes a record when it is time. After a failure it only
-// counts, so that the disks stay as they were found.
+// Step performs one unit of work: it rewrites dirty pages, verifies sweep pages, and appends a
+// record if one is due. After a failure Step only increments the counter, which preserves the disks
+// for inspection.
 func (w *Worker) Step(dirty, sweep int) {
 	w.counter++
 	if w.reason == nil {
@@ -88,17 +87,17 @@ func (w *Worker) step(dirty, sweep int) error {
 	return nil
 }
 
-// Fail marks the worker broken, for ever. The first reason stays.
+// Fail marks the worker as permanently broken unless err is nil. The first error is kept.
 func (w *Worker) Fail(err error) {
 	if w.reason == nil {
 		w.reason = err
 	}
 }
 
-// Broken is why the worker is broken, nil while all is well.
+// Err returns the reason why the worker is broken, or nil.
 func (w *Worker) Broken() error { return w.reason }
 
-// Status is the state after the last step, without the times.
+// Status returns the state after the last step. Clock, Uptime and Sizes are left unset.
 func (w *Worker) Status() Status {
 	s := Status{
 		Token: w.token.String(), Counter: w.counter, Chain: w.chain.String(), Boots: w.boot,

@@ -14,7 +14,7 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// state is the newest status, for those who ask.
+// state holds the latest status for the HTTP and UDP servers.
 type state struct {
 	started time.Time
 	power   power
@@ -37,7 +37,7 @@ func (s *state) get() work.Status {
 	return status
 }
 
-// serveHTTP answers on port 80; some paths do something to the guest.
+// serveHTTP serves the status on port 80, along with endpoints that trigger actions in the guest.
 func (s *state) serveHTTP() {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
@@ -58,7 +58,7 @@ func (s *state) serveHTTP() {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		if _, err := io.Copy(io.Discard, r.Body); err != nil { // what is sent here
+		if _, err := io.Copy(io.Discard, r.Body); err != nil { // consume any upload
 			return
 		}
 		w.Header().Set("Content-Length", strconv.FormatInt(n, 10))
@@ -85,7 +85,7 @@ func (s *state) serveHTTP() {
 	fmt.Println("workload: HTTP ended:", http.ListenAndServe(":80", mux))
 }
 
-// serveUDP answers each datagram to port 7.
+// serveUDP replies to each datagram on port 7 with the status.
 func (s *state) serveUDP() {
 	conn, err := net.ListenPacket("udp", ":7")
 	if err != nil {
@@ -104,7 +104,7 @@ func (s *state) serveUDP() {
 	}
 }
 
-// sender tells a recorder of each step.
+// sender sends one datagram per step to the recorder.
 type sender struct{ conn net.Conn }
 
 func dial(addr string) sender {
@@ -127,8 +127,8 @@ func (s sender) send(status work.Status) {
 	if err != nil {
 		return
 	}
-	// A recorder only watches the wire. So its host answers that nobody listens, and the
-	// next datagram is refused for that, and not sent.
+	// The recorder only sniffs the network, so its host replies with ICMP port unreachable. The
+	// next write then fails without sending, and must be repeated.
 	if _, err := s.conn.Write(data); err != nil {
 		_, _ = s.conn.Write(data)
 	}

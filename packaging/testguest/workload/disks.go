@@ -10,13 +10,13 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// disks are the logs on the disks there are, and the files under them.
+// disks holds the logs on the guest's disks and their underlying files.
 type disks struct {
 	logs  []*work.Log
 	files []*os.File
 }
 
-// open opens the logs: a file on the first disk, the second disk as it is.
+// open opens the logs on the disks that exist: a file on the first disk, and the raw second disk.
 func (d *disks) open() error {
 	if exists("/data/lost+found") {
 		if err := d.add("vda", "/data/log", true); err != nil {
@@ -29,8 +29,8 @@ func (d *disks) open() error {
 	return nil
 }
 
-// add opens a log past the page cache, so that each record is on the disk when
-// its write returns, and each read comes from there.
+// add opens a log with O_DIRECT and O_DSYNC, so that a record is durable when its write returns and
+// reads bypass the page cache.
 func (d *disks) add(name, path string, create bool) error {
 	if create && !exists(path) {
 		if err := fillZero(path); err != nil {
@@ -51,7 +51,7 @@ func (d *disks) add(name, path string, create bool) error {
 	return nil
 }
 
-// close leaves the file system clean.
+// close closes the logs and unmounts the file system, leaving it clean.
 func (d *disks) close() {
 	for _, file := range d.files {
 		if err := file.Close(); err != nil {
@@ -71,8 +71,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// fillZero makes the log's file whole under another name first: a crash leaves
-// none, not half of one.
+// createZeroedLog writes a zeroed log file under a temporary name and renames it, so that a crash
+// cannot leave a partial file.
 func fillZero(path string) error {
 	if err := os.WriteFile(path+".new", make([]byte, work.LogSize), 0o644); err != nil {
 		return err

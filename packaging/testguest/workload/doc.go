@@ -1,5 +1,6 @@
-// Command workload is what the test guest does: package work's steps, and
-// answers to who asks. It is started by the guest's init and ends only with the machine.
+// Command workload is the test guest's main program. It runs the steps of package work and serves
+// its status over HTTP and UDP. The guest's init starts it, and it runs until the machine shuts
+// down.
 //
-// It must not know that it can be checkpointed or moved.
+// It must not know that it can be checkpointed or migrated.
 package main

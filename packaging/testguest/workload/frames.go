@@ -10,7 +10,7 @@ import (
 	"vmctl/packaging/testguest/work"
 )
 
-// sendFrames sends frames of a kind out of a card.
+// sendFrames sends the test frames of one kind through the named NIC.
 func sendFrames(card, kind string) error {
 	if out, err := exec.Command("/bin/busybox", "ip", "link", "set", card, "up", "mtu", "9000").CombinedOutput(); err != nil {
 		return fmt.Errorf("prepare %s: %w: %s", card, err, out)

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// diskSizes are the sizes of the disks as the kernel sees them.
+// diskSizes returns the size in bytes of each virtio disk, as the kernel sees it.
 func diskSizes() map[string]int64 {
 	sizes := map[string]int64{}
 	files, err := filepath.Glob("/sys/block/vd*/size")
@@ -33,8 +33,8 @@ func diskSizes() map[string]int64 {
 // resizeExt4 is EXT4_IOC_RESIZE_FS.
 const resizeExt4 = 0x40086610
 
-// growData has the file system on the first disk take all of it, while it is in
-// use, and returns how many bytes it has then.
+// growFileSystem resizes the mounted file system to fill the first disk, and returns its new size
+// in bytes.
 func growData() (int64, error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs("/data", &stat); err != nil {

@@ -19,15 +19,15 @@ func main() {
 	}
 }
 
-// settings come from the kernel's command line, as guest.KEY=VALUE.
+// settings holds the guest.KEY=VALUE options from the kernel command line.
 type settings struct {
-	record string // address that gets a datagram a step
-	rate   int    // steps a second
-	memory int    // bytes of memory that the work goes over
-	dirty  int    // pages rewritten a step
+	record string // address that receives one datagram per step
+	rate   int    // steps per second
+	memory int    // size of the working set in bytes
+	dirty  int    // pages rewritten per step
 	every  int    // steps between two records
-	idle   int    // bytes of memory beside that, which nobody changes
-	screen bool   // it keeps writing to the screen
+	idle   int    // additional bytes that are filled once and never changed
+	screen bool   // write to the screen continuously
 }
 
 func readSettings() (settings, error) {
@@ -70,7 +70,7 @@ func readSettings() (settings, error) {
 	return s, nil
 }
 
-// parseBytes reads a number of bytes with an optional K or M.
+// parseBytes parses a byte count with an optional K or M suffix.
 func parseBytes(text string) (int, error) {
 	unit := 1
 	switch {
@@ -112,7 +112,7 @@ func run() error {
 	return shutDown(command)
 }
 
-// scribble writes the time into the VGA's text buffer, twenty times a second.
+// updateScreen writes the time to the VGA text buffer 20 times per second.
 func scribble() {
 	memory, err := os.OpenFile("/dev/mem", os.O_WRONLY, 0)
 	for tick := time.Tick(50 * time.Millisecond); err == nil; {
@@ -121,8 +121,8 @@ func scribble() {
 	fmt.Println("workload:", err)
 }
 
-// steps works until the machine shall end, and returns how. A step that is late
-// is not made up for: after a pause the counter goes on from where it stood.
+// runSteps runs the workload until a shutdown is requested, and returns the reboot(2) command.
+// Missed steps are not made up, so after a pause the counter continues where it stopped.
 func steps(s settings, worker *work.Worker, state *state) int {
 	sender := dial(s.record)
 	ticker := time.NewTicker(time.Second / time.Duration(s.rate))

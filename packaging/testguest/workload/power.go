@@ -14,16 +14,16 @@ import (
 const (
 	eventKey  = 1
 	keyPower  = 116
-	eventSize = 24 // of struct input_event on 64 bits
+	eventSize = 24 // size of struct input_event on 64-bit systems
 )
 
-// power takes orders to end the machine; the steps look at them between two.
+// power queues a power-off or reboot request, which runSteps picks up between steps.
 type power struct{ orders chan int }
 
 func (p power) off()    { p.order(unix.LINUX_REBOOT_CMD_POWER_OFF) }
 func (p power) reboot() { p.order(unix.LINUX_REBOOT_CMD_RESTART) }
 
-// order leaves an order. The first one counts.
+// request queues a reboot(2) command. Only the first request takes effect.
 func (p power) order(command int) {
 	select {
 	case p.orders <- command:
@@ -31,7 +31,7 @@ func (p power) order(command int) {
 	}
 }
 
-// watchButton shuts the guest down when its power button is pressed.
+// watchButton powers the guest off when the power button is pressed.
 func (p power) watchButton() {
 	devices, err := filepath.Glob("/dev/input/event*")
 	if err != nil || len(devices) == 0 {
@@ -59,7 +59,7 @@ func (p power) watchButton() {
 	}
 }
 
-// shutDown ends the machine and does not return unless it cannot.
+// shutDown syncs and executes a reboot(2) command. It returns only on failure.
 func shutDown(command int) error {
 	fmt.Println("workload: shutting down")
 	unix.Sync()

@@ -1,3 +1,4 @@
-// Package burdened is a lab with a guest that does what a bench tells it, and
-// whose QEMU has a monitor for the bench beside the agent's and the guard's.
+// Package burdened runs a lab with a guest that generates load on request (see
+// packaging/testguest/burden). The guest's QEMU has an extra QMP monitor for the benchmark, in
+// addition to those of the agent and the guard.
 package burdened

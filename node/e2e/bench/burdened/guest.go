@@ -19,11 +19,11 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// patience bounds every wait for a guest.
+// waitTimeout limits every wait for the guest.
 const patience = 5 * time.Minute
 
-// Files makes vmctl and the guest from the sources at root; what belongs to this
-// run is in dir.
+// BuildFiles builds vmctl and the load-generating guest from the sources at root. Files specific to
+// this run are written to dir.
 func Files(ctx context.Context, root, dir string) (binary string, files lab.GuestFiles, err error) {
 	if binary, err = lab.BuildBinary(ctx, root, filepath.Join(root, "dist")); err != nil {
 		return "", files, err
@@ -35,19 +35,20 @@ func Files(ctx context.Context, root, dir string) (binary string, files lab.Gues
 	return binary, lab.GuestFiles{Kernel: image.Kernel, Initrd: image.Initrd, Disk: image.DiskBase}, err
 }
 
-// Guest is the guest on host a, and the lab around it.
+// Guest is the benchmark guest on host a, together with its lab.
 type Guest struct {
 	*lab.Lab
 	Monitor *qmp.Client
 	http    *http.Client
 }
 
-// Start lays a lab, makes a cluster and boots the guest. Flags are those of `vmctl vm create`.
+// Start creates a lab, forms a cluster and boots the guest. The flags are passed to `vmctl vm
+// create`.
 func Start(ctx context.Context, binary string, files lab.GuestFiles, flags ...string) (*Guest, error) {
 	return StartWith(ctx, binary, files, func(*lab.Lab) error { return nil }, flags...)
 }
 
-// StartWith is Start, and calls prepare before the hosts start.
+// StartWith is like Start, but calls prepare before the hosts start.
 func StartWith(ctx context.Context, binary string, files lab.GuestFiles, prepare func(*lab.Lab) error, flags ...string) (_ *Guest, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
@@ -81,8 +82,8 @@ func StartWith(ctx context.Context, binary string, files lab.GuestFiles, prepare
 	return g, g.Join(ctx, monitor)
 }
 
-// Join waits until the guest answers, whoever has started it, and connects to its QEMU's
-// monitor for the bench.
+// Connect waits until the guest responds over HTTP and then dials the benchmark's QMP socket at
+// monitor. The guest need not have been started by vmctl.
 func (g *Guest) Join(ctx context.Context, monitor string) (err error) {
 	g.http = &http.Client{Transport: &http.Transport{DialContext: g.dial, DisableKeepAlives: true}}
 	err = lab.Eventually(ctx, patience, func() error {
@@ -96,7 +97,7 @@ func (g *Guest) Join(ctx context.Context, monitor string) (err error) {
 	return err
 }
 
-// Close ends the guest and the lab.
+// Close closes the monitor connection and tears down the lab, including the guest.
 func (g *Guest) Close() error {
 	if g.Monitor != nil {
 		_ = g.Monitor.Close()
@@ -104,7 +105,7 @@ func (g *Guest) Close() error {
 	return g.Lab.Close()
 }
 
-// dial reaches the guest as a client on the switch.
+// dial connects to the guest from the switch's network namespace, like an external client.
 func (g *Guest) dial(ctx context.Context, network, addr string) (conn net.Conn, err error) {
 	failed := lab.InNamespace(g.SwitchNS(), func() error {
 		dialer := net.Dialer{Timeout: time.Second}
@@ -114,8 +115,8 @@ func (g *Guest) dial(ctx context.Context, network, addr string) (conn net.Conn, 
 	return conn, errors.Join(failed, err)
 }
 
-// Do has the guest do something, and gives what each operation took, by the
-// guest's clock.
+// Do sends a load request to the guest and returns the duration of each operation, as measured by
+// the guest's clock.
 func (g *Guest) Do(ctx context.Context, path string, words url.Values) (took []time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -143,7 +144,7 @@ func (g *Guest) Do(ctx context.Context, path string, words url.Values) (took []t
 	return took, nil
 }
 
-// Protect changes the guest's protection, and waits until it is in force.
+// Protect sets the guest's protection level and waits until the level is in effect.
 func (g *Guest) Protect(ctx context.Context, level string, flags ...string) error {
 	began := time.Now()
 	if _, err := g.A.CLI(ctx, append([]string{"vm", "set", lab.GuestName, "--protection", level}, flags...)...); err != nil {
@@ -161,7 +162,8 @@ func (g *Guest) Protect(ctx context.Context, level string, flags ...string) erro
 	return lab.Eventually(ctx, patience, func() error { return g.unmirrored(ctx) })
 }
 
-// unmirrored says whether nothing of our mirrors is left in the guest's QEMU.
+// checkUnmirrored returns nil once the guest is unprotected and its QEMU has no NBD mirror target
+// left.
 func (g *Guest) unmirrored(ctx context.Context) error {
 	v, err := g.A.Show(ctx)
 	if err != nil || v.Protection.Level != "none" {

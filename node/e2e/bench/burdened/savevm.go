@@ -10,19 +10,20 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// SaveVM takes one of QEMU's own snapshots and removes it: how long the guest stood
-// still, in milliseconds, and the bytes of its state.
+// SaveVM takes a QEMU internal snapshot with savevm and deletes it again. It returns the guest's
+// downtime in milliseconds and the size of the saved VM state in bytes.
 func (g *Guest) SaveVM(ctx context.Context) (pause float64, size int64, err error) {
 	pause, size, err = g.Save(ctx)
 	return pause, size, errors.Join(err, g.Human(ctx, "delvm bench"))
 }
 
-// Save is SaveVM, and leaves the snapshot, "bench".
+// SaveAndKeep is like SaveVM, but keeps the snapshot under the name "bench".
 func (g *Guest) Save(ctx context.Context) (pause float64, size int64, err error) {
 	return g.SaveBy(ctx, func() error { return g.Human(ctx, "savevm bench") })
 }
 
-// SaveBy is Save where somebody else tells QEMU to.
+// MeasureSave is like SaveAndKeep, but calls save to trigger the snapshot, for example through
+// libvirt.
 func (g *Guest) SaveBy(ctx context.Context, save func() error) (pause float64, size int64, err error) {
 	events, cancel := g.Monitor.Events()
 	defer cancel()
@@ -55,7 +56,8 @@ func (g *Guest) SaveBy(ctx context.Context, save func() error) (pause float64, s
 	return float64(resume.Time.Sub(stop.Time).Microseconds()) / 1000, size, nil
 }
 
-// Human runs a command of the human monitor, which says nothing when it is well.
+// RunHMP runs a human monitor (HMP) command that prints nothing on success. Any output is returned
+// as an error.
 func (g *Guest) Human(ctx context.Context, line string) error {
 	var said json.RawMessage
 	err := g.Monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &said)

@@ -15,19 +15,19 @@ import (
 )
 
 const (
-	// interval is the time between two calls; an answer's time is that exact.
+	// probeInterval is the time between probes, and therefore the resolution of a measurement.
 	interval = 20 * time.Millisecond
 
-	echoPort = "7" // of the test guest
+	echoPort = "7" // the test guest's UDP status port
 )
 
-// Answer is one answer of the guest.
+// Reply is the guest's response to a probe, with the time of its arrival.
 type Answer struct {
 	At    time.Time
 	Proof lab.Proof
 }
 
-// Caller calls one guest.
+// Prober probes one guest.
 type Caller struct {
 	conn  net.Conn
 	tasks sync.WaitGroup
@@ -35,7 +35,7 @@ type Caller struct {
 
 	mu   sync.Mutex
 	last Answer
-	wait *waiting // who waits for an answer, if anyone does
+	wait *waiting // the pending NextReply call, or nil
 }
 
 type waiting struct {
@@ -43,7 +43,7 @@ type waiting struct {
 	found chan Answer // capacity 1
 }
 
-// Start begins to call the guest at an address from a network namespace.
+// Start begins probing the address guest from the given network namespace.
 func Start(ctx context.Context, namespace, guest string) (*Caller, error) {
 	c := &Caller{}
 	err := lab.InNamespace(namespace, func() (err error) {
@@ -59,7 +59,7 @@ func Start(ctx context.Context, namespace, guest string) (*Caller, error) {
 	return c, nil
 }
 
-// Stop ends the calls.
+// Stop stops probing and waits for the Prober's goroutines to exit.
 func (c *Caller) Stop() {
 	c.stop()
 	_ = c.conn.Close()
@@ -74,7 +74,7 @@ func (c *Caller) call(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			_, _ = c.conn.Write([]byte("?")) // the guest may be away
+			_, _ = c.conn.Write([]byte("?")) // the guest may be down
 		}
 	}
 }
@@ -103,14 +103,14 @@ func (c *Caller) note(answer Answer) {
 	}
 }
 
-// Last is the newest answer.
+// Last returns the most recent reply.
 func (c *Caller) Last() Answer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.last
 }
 
-// After waits for the first answer that comes from now on.
+// NextReply waits up to timeout for the first reply that arrives after the call.
 func (c *Caller) After(ctx context.Context, bound time.Duration) (Answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
@@ -126,8 +126,8 @@ func (c *Caller) After(ctx context.Context, bound time.Duration) (Answer, error)
 	}
 }
 
-// Pin fixes the guest's hardware address in a namespace, as it is known there
-// now.
+// PinMAC makes the guest's current ARP entry in a namespace permanent. It fails if the namespace
+// has no such entry.
 func Pin(ctx context.Context, namespace, device, guest string) error {
 	out, err := exec.CommandContext(ctx, "ip", "-n", namespace, "neigh", "show", guest, "dev", device).Output()
 	if err != nil {

@@ -1,7 +1,7 @@
-// Package caller calls a guest all the time over UDP, as a client on its
-// network would, and knows when which answer came.
+// Package caller probes a guest continuously over UDP, like a client on the guest's network, and
+// timestamps the replies.
 //
-// It must not know who runs the guest. The guest's hardware address is fixed
-// for the caller (Pin), so that what is measured is the guest's silence and not
-// the second that Linux waits between two questions for an address.
+// The package must not know which host runs the guest. PinMAC installs a static ARP entry for the
+// guest, so that a benchmark measures the guest's downtime and not the second that Linux waits
+// between ARP requests.
 package caller

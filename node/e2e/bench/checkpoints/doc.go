@@ -1,4 +1,6 @@
-// Command checkpoints measures what checkpoints cost: by the guest's size, beside the release;
-// beside QEMU's savevm; and whether eight guests on one pair keep their intervals. It writes
-// bench/checkpoints.md. It is `make bench-checkpoints`.
+// Command checkpoints measures the cost of continuous checkpoints and writes bench/checkpoints.md.
+// Run it with `make bench-checkpoints`. It has three parts:
+//   - sizes: the cost by guest size, compared with the latest release;
+//   - pauses: downtime and data volume, compared with QEMU's savevm;
+//   - many: whether eight guests on one pair of hosts keep their checkpoint intervals.
 package main

@@ -43,18 +43,18 @@ func run(ctx context.Context) (err error) {
 	}, report)
 }
 
-// bench is one invocation.
+// bench holds the state of one invocation.
 type bench struct {
 	root, work string
-	raw        string // where samples go
+	raw        string // the JSON Lines file of samples
 	began      time.Time
 }
 
-// keep adds a sample to those that the page is made of.
+// record timestamps a sample and appends it to the samples file.
 func (b *bench) keep(s Sample) error {
 	s.Run, s.Time = b.began.UTC().Format(time.RFC3339), time.Now()
 	return samples.Append(b.raw, s)
 }
 
-// path is a file of this invocation.
+// path returns the path of a file in the invocation's temporary directory.
 func (b *bench) path(name string) string { return filepath.Join(b.work, name) }

@@ -14,18 +14,18 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// checkpoints are those that are committed in so long a time, of the guest.
+// collectCheckpoints returns the checkpoints of g that are committed during the next span.
 func checkpoints(ctx context.Context, g *burdened.Guest, span time.Duration) ([]api.Checkpoint, error) {
 	seen, err := committed(ctx, g.A, span)
 	return seen[lab.GuestName], err
 }
 
-// pollEvery is short against the interval of checkpoints, so that none is passed
-// over, and no shorter: the answer takes a word with every guest's QEMU.
+// pollInterval is short enough relative to the checkpoint interval that no checkpoint is skipped.
+// It is no shorter because each poll queries every guest's QEMU.
 const pollEvery = 200 * time.Millisecond
 
-// committed are the checkpoints of each of a host's guests that are committed
-// in so long a time. What was there before is left out.
+// collectHostCheckpoints returns, by guest name, the checkpoints that a host's guests commit during
+// the next span. The first checkpoint seen for each guest predates the window and is omitted.
 func committed(ctx context.Context, h *lab.Host, span time.Duration) (map[string][]api.Checkpoint, error) {
 	ticker := time.NewTicker(pollEvery)
 	defer ticker.Stop()
@@ -54,11 +54,11 @@ func committed(ctx context.Context, h *lab.Host, span time.Duration) (map[string
 	return seen, nil
 }
 
-// guests is how many share a pair.
+// numGuests is the number of guests that share one pair of hosts.
 const guests = 8
 
-// used is the time that this machine's processors have been at work, in seconds
-// of one processor: ours and everybody else's.
+// machineCPUSeconds returns the busy time of all CPUs of this machine, including unrelated
+// processes, or 0 if /proc/stat cannot be read.
 func used() float64 {
 	var user, nice, system, idle, wait, irq, soft, steal float64
 	data, err := os.ReadFile("/proc/stat")
@@ -71,7 +71,7 @@ func used() float64 {
 	return (user + nice + system + irq + soft + steal) / 100 // USER_HZ
 }
 
-// many protects small guests at once and looks at their intervals.
+// measureMany protects several small guests at once and records their checkpoint intervals.
 func (b *bench) many(ctx context.Context) (err error) {
 	binary, files, err := lab.Build(ctx, b.root, filepath.Join(b.root, "dist"))
 	if err != nil {
@@ -105,8 +105,8 @@ func (b *bench) many(ctx context.Context) (err error) {
 	return nil
 }
 
-// bootAll brings up the guests, one after the other, for the machine is small, and
-// waits until all of them are through with booting and protected.
+// bootAll boots the guests and waits until all of them are protected. It boots them sequentially
+// because the machine is small.
 func bootAll(ctx context.Context, h *lab.Host, files lab.GuestFiles) error {
 	for i := range guests {
 		create := h.CreateQuiet
@@ -124,10 +124,11 @@ func bootAll(ctx context.Context, h *lab.Host, files lab.GuestFiles) error {
 	return lab.Eventually(ctx, 2*time.Minute, func() error { return protected(ctx, h) })
 }
 
-// settle is how long the guests have been protected before they are watched.
+// settleTime is how long the guests run protected before the measurement starts.
 const settle = 5 * time.Second
 
-// protected says whether all guests of a host are.
+// checkAllProtected returns nil if every guest of a host has an in-sync replica and a ready
+// standby.
 func protected(ctx context.Context, h *lab.Host) error {
 	list, err := h.API().VMs(ctx)
 	if err != nil {
@@ -141,12 +142,12 @@ func protected(ctx context.Context, h *lab.Host) error {
 	return nil
 }
 
-// wanted is the interval between checkpoints that a guest has by default, in seconds.
+// defaultIntervalSeconds is a guest's default checkpoint interval.
 const wanted = 0.5
 
-// intervals says how well one guest's checkpoints have kept their time between
-// two moments. A checkpoint that comes after two intervals has missed one, after
-// three two; the ends count like checkpoints.
+// summarizeIntervals summarizes how regularly one guest was checkpointed between from and to. A gap
+// of two intervals counts as one missed checkpoint, a gap of three as two, and so on. Both ends of
+// the window are treated as checkpoints.
 func intervals(list []api.Checkpoint, from, to time.Time) Sample {
 	slices.SortFunc(list, func(x, y api.Checkpoint) int { return int(int64(x.Sequence) - int64(y.Sequence)) })
 	var pauses, apart []float64

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// measure makes the parts that are asked for.
+// measure runs the parts selected by -parts until the time budget is spent.
 func measure(ctx context.Context, b *bench) error {
 	for _, part := range []struct {
 		name string

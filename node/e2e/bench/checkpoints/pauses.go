@@ -14,20 +14,20 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// Guests of the bench: memory in MiB, and what they write in MB a second.
+// The guests' memory sizes in MiB, and the rates at which they dirty memory in MB/s.
 var (
 	memories = []int{256, 1024}
 	rates    = []int{0, 2, 50}
 )
 
-// pauses has guests write at every rate, and takes checkpoints and QEMU's own
-// snapshots of them, in turns.
+// measurePauses alternately takes checkpoints and savevm snapshots of guests of each memory size at
+// each dirty rate.
 func (b *bench) pauses(ctx context.Context) error {
 	binary, files, err := burdened.Files(ctx, b.root, b.path("guest"))
 	if err != nil {
 		return err
 	}
-	// savevm needs a disk that can hold it.
+	// savevm requires a qcow2 disk.
 	disk := b.path("disk.qcow2")
 	if err := exec.CommandContext(ctx, "qemu-img", "convert", "-f", "raw", "-O", "qcow2", files.Disk, disk).Run(); err != nil {
 		return err
@@ -66,7 +66,7 @@ func (b *bench) pausesOf(ctx context.Context, binary string, files lab.GuestFile
 	return nil
 }
 
-// savevms is how many of QEMU's snapshots are taken in a round.
+// savevmsPerRound is the number of savevm snapshots taken at each rate in a round.
 const savevms = 2
 
 func (b *bench) pausesAt(ctx context.Context, g *burdened.Guest, s Sample) error {

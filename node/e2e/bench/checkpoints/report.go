@@ -8,7 +8,7 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// middle is the median, 0 of nothing.
+// medianOrZero returns the median of list, or 0 if list is empty.
 func middle(list []float64) float64 {
 	if len(list) == 0 {
 		return 0
@@ -16,7 +16,7 @@ func middle(list []float64) float64 {
 	return samples.Median(list)
 }
 
-// report is the page with everything that the samples say.
+// report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	return head + sizeTable(all) + pauseTable(all) + manyTable(all)
 }
@@ -71,7 +71,7 @@ for each share two processors, and are watched once all have booted and are in s
 has missed one, after three two; the ends of the watch count like checkpoints.
 `
 
-// manyTable has a table for guests that are quiet, and one for guests at work.
+// manyTable renders one table for idle guests and one for busy guests.
 func manyTable(all []Sample) string {
 	list := slices.DeleteFunc(slices.Clone(all), func(s Sample) bool { return s.Of != ofMany })
 	if len(list) == 0 {

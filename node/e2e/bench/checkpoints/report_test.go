@@ -9,7 +9,7 @@ import (
 	"vmctl/node/api"
 )
 
-// figures are some of each part.
+// testSamples returns samples for every part of the benchmark.
 func figures() (list []Sample) {
 	for i, slow := range []float64{1, 3, 2} {
 		for _, memory := range memories {
@@ -37,10 +37,10 @@ func TestReport(t *testing.T) {
 
 func TestIntervals(t *testing.T) {
 	var list []api.Checkpoint
-	for i, at := range []float64{0, 0.5, 1, 2, 2.9, 3.4} { // one comes after two intervals
+	for i, at := range []float64{0, 0.5, 1, 2, 2.9, 3.4} { // one gap spans two intervals
 		list = append(list, api.Checkpoint{Sequence: uint64(i), PauseMS: float64(i), Time: api.Time{Time: time.Unix(0, int64(at*1e9))}})
 	}
-	list[1], list[4] = list[4], list[1] // in any order
+	list[1], list[4] = list[4], list[1] // the order must not matter
 	got := intervals(list, time.Unix(0, 0), time.Unix(4, 0))
 	if got.Taken != 6 || got.Missed != 1 || got.Pause != 2.5 || math.Abs(got.Longest-1) > 1e-9 || math.Abs(got.Interval-0.5) > 1e-9 {
 		t.Errorf("got %+v", got)

@@ -2,26 +2,27 @@ package main
 
 import "time"
 
-// Sample is one figure, or some that belong together. Of says which part of the
-// bench it is from.
+// Sample is one stored measurement. Of identifies the part of the benchmark that produced the
+// sample, and thereby which fields are set.
 type Sample struct {
 	Run  string    `json:"run"`
 	Time time.Time `json:"time"`
 	Of   string    `json:"of"`
 
-	Memory int     `json:"memory,omitempty"` // MiB
-	Used   int     `json:"used,omitempty"`   // MiB of it that hold data
-	Rate   int     `json:"rate,omitempty"`   // MB a second that the guest writes
-	Pause  float64 `json:"pause,omitempty"`  // milliseconds
-	Bytes  int64   `json:"bytes,omitempty"`  // of a checkpoint on the link, of savevm in the image, or of the agent
+	Memory int     `json:"memory,omitempty"` // guest RAM, MiB
+	Used   int     `json:"used,omitempty"`   // guest RAM that holds data, MiB
+	Rate   int     `json:"rate,omitempty"`   // dirty rate, MB/s
+	Pause  float64 `json:"pause,omitempty"`  // downtime, ms
+	Bytes  int64   `json:"bytes,omitempty"`  // checkpoint bytes sent, savevm state size, or agent RssAnon
 
-	Guest    string  `json:"guest,omitempty"`    // one of many
-	Taken    int     `json:"taken,omitempty"`    // checkpoints
-	Interval float64 `json:"interval,omitempty"` // seconds from one to the next, the middle one
-	Longest  float64 `json:"longest,omitempty"`  // seconds; by size, the longest pause
-	Missed   int     `json:"missed"`             // of them, by two intervals and more
-	Busy     bool    `json:"busy,omitempty"`     // the many work
-	// Processors are those in use while the many were watched, by whatever ran.
+	Guest    string  `json:"guest,omitempty"`    // guest name (part "many")
+	Taken    int     `json:"taken,omitempty"`    // number of checkpoints
+	Interval float64 `json:"interval,omitempty"` // median checkpoint interval, s
+	Longest  float64 `json:"longest,omitempty"`  // longest interval, s; in part "sizes", longest pause, ms
+	Missed   int     `json:"missed"`             // number of missed checkpoints
+	Busy     bool    `json:"busy,omitempty"`     // the guests ran a workload (part "many")
+	// Processors is the average number of busy CPUs: for the whole machine in part "many", and for
+	// the owner's agent in part "sizes".
 	Processors float64 `json:"processors,omitempty"`
 }
 

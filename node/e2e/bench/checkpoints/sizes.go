@@ -17,26 +17,28 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// size is a guest's RAM and how much of it holds data, in MiB.
+// guestSize is a guest's RAM and the part of it that holds data, both in MiB.
 type size struct{ memory, used int }
 
-// large says that only the present version is measured: the release needs the data once more.
+// isTooLargeForRelease reports whether only the current version is measured at this size. The
+// release needs memory for one more copy of the data.
 func (s size) large() bool { return s.used == 4096 }
 
-// The largest guest is about as large as the machine that the bench was written on: no guest may have
-// more RAM than its host.
+// A guest may not have more RAM than its host, so the largest guest is about the size of the
+// machine on which the benchmark was written.
 var (
 	sizes     = []size{{512, 256}, {2560, 2048}, {7168, 6144}, {5120, 4096}, {22528, 4096}}
 	sizeRates = []int{0, 50}
 )
 
-// ofRelease and ofPresent are the versions that run.
+// ofRelease and ofPresent are the values of Sample.Of for the latest release and the current tree.
 const (
 	ofRelease = string(lab.LatestRelease)
 	ofPresent = "present"
 )
 
-// bySize measures guests with a screen and more and more memory in use, under both versions.
+// measureSizes measures guests with a display and increasing amounts of used memory, under both
+// versions.
 func (b *bench) bySize(ctx context.Context) error {
 	present, files, err := burdened.Files(ctx, b.root, b.path("guest"))
 	if err != nil {
@@ -61,7 +63,7 @@ func (b *bench) bySize(ctx context.Context) error {
 }
 
 func (b *bench) ofSize(ctx context.Context, binary string, files lab.GuestFiles, s Sample) (err error) {
-	// Each version gets the tmpfs that it has by default.
+	// Give each version the kind of tmpfs that it uses by default.
 	tmpfs := (*lab.Host).SmallRAM
 	if s.Of == ofPresent {
 		tmpfs = (*lab.Host).HugeRAM
@@ -90,7 +92,7 @@ func (b *bench) ofSize(ctx context.Context, binary string, files lab.GuestFiles,
 		if err := dirty(s.Rate); err != nil {
 			return err
 		}
-		if _, err := checkpoints(ctx, g, *span); err != nil { // the first ones are not typical
+		if _, err := checkpoints(ctx, g, *span); err != nil { // discard the warm-up checkpoints
 			return err
 		}
 		if err := b.watchSize(ctx, g, s); err != nil {
@@ -100,7 +102,8 @@ func (b *bench) ofSize(ctx context.Context, binary string, files lab.GuestFiles,
 	return nil
 }
 
-// watchSize adds one sample. The agent's processor time is taken while nobody polls it.
+// sampleSize records one sample. The agent's CPU time is measured first, so that it excludes the
+// cost of polling the agent.
 func (b *bench) watchSize(ctx context.Context, g *burdened.Guest, s Sample) error {
 	agent := g.A.Agent().Pid
 	s.Processors = lab.Busy(agent, *span)
@@ -120,7 +123,7 @@ func (b *bench) watchSize(ctx context.Context, g *burdened.Guest, s Sample) erro
 	return b.keep(s)
 }
 
-// anonymous is the resident memory that a process has of its own, in bytes.
+// anonymousRSS returns a process's RssAnon in bytes.
 func anonymous(pid int) (kilobytes int64, err error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err == nil {

@@ -10,20 +10,20 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// silence is one power cut as a client outside sees it.
+// outage describes one power cut as an external client sees it.
 type silence struct {
 	cut    time.Time
 	before caller.Answer
-	answer caller.Answer // the first one after
-	web    time.Time     // when HTTP was answered
-	last   lab.Proof     // what the guest sent last before the cut
-	stint  lab.Stint     // its first datagram after
+	answer caller.Answer // first UDP reply after the cut
+	web    time.Time     // time of the first HTTP response
+	last   lab.Proof     // the guest's last datagram before the cut
+	stint  lab.Stint     // the guest's run on the new host
 
-	ran, waited time.Duration // of its vCPUs on the new host
+	ran, waited time.Duration // vCPU run time and run-queue wait on the new host
 }
 
-// cutPower cuts the power of the host that runs the guest, a moment from now,
-// and waits until the guest answers from the other one. The guest must not run on both.
+// cutPower waits for delay, calls cut to power off the guest's host, and waits until the guest
+// responds from host to. It fails if the guest ran on both hosts at once or reports corruption.
 func cutPower(ctx context.Context, l *lab.Lab, uuid string, calls *caller.Caller, to *lab.Host, cut func(context.Context) error, moment time.Duration) (s silence, err error) {
 	recorder, err := l.Record(ctx, uuid)
 	if err != nil {
@@ -53,7 +53,7 @@ func cutPower(ctx context.Context, l *lab.Lab, uuid string, calls *caller.Caller
 	return s, err
 }
 
-// sample is what all contestants have.
+// sample returns the measurements that vmctl and Pacemaker have in common.
 func (s silence) sample(who string, from, to *lab.Host) Sample {
 	return Sample{Of: who, Time: s.cut, From: from.Name, To: to.Name, Answer: since(s.cut, s.answer.At), HTTP: since(s.cut, s.web),
 		Record: since(s.cut, s.stint.First), Ran: seconds(s.ran), Waited: seconds(s.waited)}

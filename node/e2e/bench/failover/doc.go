@@ -1,4 +1,4 @@
-// Command failover measures how long a guest is silent after its host lost
-// power: ours, and pacemaker's with VirtualDomain, in turns on one machine. It
-// writes bench/failover.md. It is `make bench-failover`.
+// Command failover measures a guest's downtime after its host loses power. It alternates between
+// vmctl and Pacemaker with the VirtualDomain agent on one machine, and writes bench/failover.md.
+// Run it with `make bench-failover`.
 package main

@@ -49,8 +49,8 @@ func run(ctx context.Context) error {
 		func(all []Sample) string { return report(all, versions) })
 }
 
-// measure makes rounds until there are enough samples or the time is over. The
-// contestants take turns, so that a busy minute of the machine hits all.
+// measure runs rounds until there are enough samples or the time budget is spent. vmctl and
+// Pacemaker alternate, so that background load on the machine affects both.
 func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, raw string) (err error) {
 	began := time.Now()
 	done, err := samples.Read[Sample](raw)
@@ -62,7 +62,7 @@ func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, raw
 		round = done[n-1].Round + 1
 	}
 	if round >= *rounds {
-		return nil // only the page is made anew
+		return nil // only regenerate the report
 	}
 	o, err := newOurs(ctx, binary, files)
 	if err != nil {

@@ -14,17 +14,17 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// patience bounds every wait for a host to come back or a guest to be covered.
+// waitTimeout limits every wait for a host to boot or a guest to become protected.
 const patience = 2 * time.Minute
 
-// ours is a pair of vmctl with a witness and a guest protected by resume.
+// vmctlCluster is two vmctl nodes and a witness that run one guest with protection resume.
 type ours struct {
 	lab    *lab.Lab
 	vm     api.VM
 	caller *caller.Caller
 	owner  *lab.Host
 	other  *lab.Host
-	quick  bool // leases are short in the next round
+	quick  bool // the next round uses the short lease
 }
 
 func newOurs(ctx context.Context, binary string, files lab.GuestFiles) (_ *ours, err error) {
@@ -56,7 +56,7 @@ func newOurs(ctx context.Context, binary string, files lab.GuestFiles) (_ *ours,
 	return o, o.synced(ctx)
 }
 
-// synced waits until the other host could go on with the guest as it is now.
+// waitSynced waits until the replica holds a checkpoint taken after the call.
 func (o *ours) synced(ctx context.Context) error {
 	_, err := o.owner.WaitState(ctx, patience, lab.SyncedSince(time.Now()))
 	return err
@@ -69,8 +69,8 @@ func (o *ours) close() error {
 	return o.lab.Close()
 }
 
-// round cuts the owner's power at a random moment between two checkpoints, and
-// brings it back.
+// round cuts the owner's power at a random point between two checkpoints and measures the failover.
+// It then powers the host on and switches to the other lease duration.
 func (o *ours) round(ctx context.Context) (s Sample, err error) {
 	v, err := o.owner.Show(ctx)
 	if err != nil {
@@ -100,7 +100,8 @@ func (o *ours) round(ctx context.Context) (s Sample, err error) {
 	return s, o.setLease(ctx)
 }
 
-// setLease waits until no lease is longer on either host.
+// setLease sets the lease duration for the next round and waits until neither host allows for a
+// longer lease.
 func (o *ours) setLease(ctx context.Context) error {
 	length := map[bool]float64{false: 2, true: 0.5}[o.quick]
 	if _, err := o.owner.API().SetLease(ctx, length); err != nil {
@@ -121,10 +122,11 @@ func (o *ours) setLease(ctx context.Context) error {
 	return nil
 }
 
-// loading finds how long loading took in an event's text.
+// loadTimePattern extracts the state load time from a guest-resumed event's message.
 var loading = regexp.MustCompile(`in (\d+) ms`)
 
-// resumed says when a host began to load the guest and when it let it run.
+// resumeTimes returns when a host began loading the guest and when it resumed the guest, in seconds
+// since the power cut.
 func resumed(ctx context.Context, h *lab.Host, cut time.Time) (decided, running float64, err error) {
 	err = h.API().Events(ctx, api.EventFilter{VM: lab.GuestName, Since: cut}, func(e api.Event) error {
 		match := loading.FindStringSubmatch(e.Message)

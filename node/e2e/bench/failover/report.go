@@ -8,11 +8,11 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// contestants in the order of the page.
+// contestants lists the measured configurations in report order.
 var contestants = []string{vmctl, vmctlQuick, pacemakerTuned, pacemakerDefault}
 
-// report is the page with everything that the samples say. Peer names the
-// packages that ours is compared with, if it is.
+// report renders the samples as a Markdown page. pacemakerVersions lists the Pacemaker packages
+// that were measured, and is empty if only vmctl was measured.
 func report(all []Sample, peer string) string {
 	var page strings.Builder
 	page.WriteString(head)
@@ -65,7 +65,7 @@ a real board takes seconds. Default: Debian's settings (token 3 s). Tuned: token
 kept running, and nothing delays fencing, in both. The contestants took turns; each one's idle pair stayed up in the other's turn.
 `
 
-// phase is one stretch of a failover.
+// phase is one stage of a failover, delimited by two of a sample's times.
 type phase struct {
 	name     string
 	from, to func(Sample) float64
@@ -100,13 +100,13 @@ var pacemakers = []phase{
 	{"the guest boots", running, answer},
 }
 
-// busy says what a machine with more processors would have saved.
+// vcpuPhases show how much time a machine with more CPUs would have saved.
 var busy = []phase{
 	{"in all that time the new vCPU executed", zero, func(s Sample) float64 { return s.Ran }},
 	{"in all that time the new vCPU waited, ready, for a processor of the machine", zero, func(s Sample) float64 { return s.Waited }},
 }
 
-// phases says where the time goes.
+// phaseTable renders the duration of each failover phase.
 func phases(all []Sample) string {
 	var out strings.Builder
 	out.WriteString("\n## Where the time goes\n\n| | stretch | median | max |\n|---|---|---|---|\n")

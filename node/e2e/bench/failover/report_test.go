@@ -7,7 +7,7 @@ import (
 	"vmctl/ha/golden"
 )
 
-// cuts are three rounds of all.
+// testSamples returns three rounds each for vmctl and Pacemaker.
 func cuts() (list []Sample) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for i, answer := range []float64{2.7, 2.5, 2.6} {

@@ -2,7 +2,7 @@ package main
 
 import "time"
 
-// Contestants of the bench.
+// Values of Sample.Of: the measured configurations.
 const (
 	vmctl            = "vmctl"
 	vmctlQuick       = "vmctl, lease 0.5 s"
@@ -10,32 +10,32 @@ const (
 	pacemakerTuned   = "pacemaker tuned"
 )
 
-// Sample is one power cut. Times are seconds since just before the first
-// process was killed.
+// Sample is the result of one power cut. Times are in seconds since just before the first process
+// was killed.
 type Sample struct {
-	Run   string    `json:"run"` // the invocation that made it
+	Run   string    `json:"run"` // start time of the benchmark invocation
 	Round int       `json:"round"`
 	Time  time.Time `json:"time"`
 	Of    string    `json:"of"`
 	From  string    `json:"from"` // the host that lost power
 	To    string    `json:"to"`
 
-	Answer float64 `json:"answer"` // first answer over UDP to a client outside
-	HTTP   float64 `json:"http"`   // first answer over HTTP, asked after that
-	Record float64 `json:"record"` // first datagram that the guest sends by itself
-	Lost   float64 `json:"lost"`   // seconds of the guest's work that are gone from its memory
+	Answer float64 `json:"answer"` // first UDP reply to an external client
+	HTTP   float64 `json:"http"`   // first HTTP response, requested after Answer
+	Record float64 `json:"record"` // first unsolicited datagram from the guest
+	Lost   float64 `json:"lost"`   // seconds of in-memory work that the guest lost
 
-	Ran    float64 `json:"ran"`    // time that the guest's vCPUs on the new host ran until it answered
-	Waited float64 `json:"waited"` // time that they were ready and waited for a processor of this machine
+	Ran    float64 `json:"ran"`    // vCPU run time on the new host until the reply
+	Waited float64 `json:"waited"` // vCPU run-queue wait in the same period
 
-	Decided float64 `json:"decided,omitempty"` // ours: this node is the owner, loading begins
-	Running float64 `json:"running,omitempty"` // ours: loaded and running; theirs: QEMU is started
-	Fencing float64 `json:"fencing,omitempty"` // theirs: the survivor asks for the other's power to be cut
-	Fenced  float64 `json:"fenced,omitempty"`  // theirs: it is told that the power is off
+	Decided float64 `json:"decided,omitempty"` // vmctl: the peer became owner and began loading
+	Running float64 `json:"running,omitempty"` // vmctl: guest resumed; Pacemaker: QEMU started
+	Fencing float64 `json:"fencing,omitempty"` // Pacemaker: the survivor requested fencing
+	Fenced  float64 `json:"fenced,omitempty"`  // Pacemaker: fencing was confirmed
 }
 
-// since is a time as a sample has it.
+// secondsSince returns the time from cut to t in seconds, as stored in a Sample.
 func since(cut, t time.Time) float64 { return seconds(t.Sub(cut)) }
 
-// seconds are exact to a millisecond.
+// seconds converts d to seconds, truncated to milliseconds.
 func seconds(d time.Duration) float64 { return float64(d.Milliseconds()) / 1000 }

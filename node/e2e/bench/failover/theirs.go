@@ -12,14 +12,14 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// theirs is a pair of pacemaker with the same guest.
+// pacemakerCluster is a two-node Pacemaker cluster that runs the test guest.
 type theirs struct {
 	pair   *pacemaker.Pair
 	caller *caller.Caller
-	tuned  bool // the timing of the next round
+	tuned  bool // the next round uses the tuned timing
 }
 
-// timings by tuned.
+// timings maps pacemakerCluster.tuned to the corosync timing.
 var timings = map[bool]pacemaker.Timing{false: pacemaker.Defaults, true: pacemaker.Tuned}
 
 func newTheirs(ctx context.Context, tree string, files lab.GuestFiles, tuned bool) (_ *theirs, err error) {
@@ -50,8 +50,8 @@ func (t *theirs) close() error {
 	return t.pair.Close()
 }
 
-// round cuts the power of the host that runs the guest and brings it back, with
-// the other timing.
+// round cuts the power of the guest's host and measures the failover. It then powers the host on
+// with the other corosync timing.
 func (t *theirs) round(ctx context.Context) (s Sample, err error) {
 	owner, other, err := t.pair.Owner(ctx)
 	if err != nil {
@@ -81,7 +81,7 @@ func (t *theirs) round(ctx context.Context) (s Sample, err error) {
 	return s, t.comeBack(ctx, owner, other)
 }
 
-// comeBack changes the timing and boots the host that was off.
+// rejoin switches to the other corosync timing, boots host h and waits for the cluster to settle.
 func (t *theirs) comeBack(ctx context.Context, h, other *lab.Host) error {
 	t.tuned = !t.tuned
 	if err := t.pair.SetTiming(ctx, other, timings[t.tuned]); err != nil {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// vcpu says how long the vCPU threads of a QEMU have run, and how long they
-// were ready and waited for a processor of this machine: a busy machine shows.
+// vcpuTimes returns how long a QEMU's vCPU threads have run and how long they have waited in the
+// run queue. A long wait indicates a busy machine.
 func vcpu(pid int) (ran, waited time.Duration) {
 	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
 	if err != nil {

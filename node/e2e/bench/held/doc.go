@@ -1,3 +1,3 @@
-// Command held measures what it costs to hold a guest's output (make bench-ft): how long a
-// client waits for answers, how fast files come out, and what the hosts do for it.
+// Command held measures the cost of output buffering (protection level ft): request latency, bulk
+// throughput, and the CPU and network load on the hosts. Run it with `make bench-ft`.
 package main

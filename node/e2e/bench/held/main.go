@@ -28,7 +28,7 @@ func main() {
 	samples.Main("bench-ft", run)
 }
 
-// way is how the guest is protected.
+// protection is a protection level with its --latency and --max-slowdown settings.
 type way struct{ Level, Latency, Slowdown string }
 
 var ways = []way{{"none", "", ""}, {"resume", "", ""}, {"ft", "100ms", ""}, {"ft", "50ms", ""}, {"ft", "20ms", ""}, {"ft", "20ms", "75"}}
@@ -40,7 +40,7 @@ func (w way) String() string {
 	return strings.TrimSpace(w.Level + " " + w.Latency)
 }
 
-// kind is a guest: its vCPUs, how many MB of memory it dirties in a second, and its RAM in MiB.
+// guestConfig describes a guest: its number of vCPUs, its dirty rate in MB/s and its RAM in MiB.
 type kind struct{ CPUs, Load, RAM int }
 
 const small, large = 128, 4096
@@ -94,7 +94,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, k kind, r
 	defer func() { err = errors.Join(err, p.lab.Close()) }()
 	for round := range *rounds {
 		for i := range ways {
-			w := ways[(i+round)%len(ways)] // nobody is always first
+			w := ways[(i+round)%len(ways)] // rotate the order to avoid bias
 			s, err := p.try(ctx, w)
 			if err != nil {
 				return fmt.Errorf("round %d, %v: %w\n%s\n%s", round, w, err, p.lab.A.Console(p.uuid), lab.Tail(p.lab.A.LogFile(), 10))

@@ -10,21 +10,23 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// What the fourth of four guests does.
+// fourGuestsPart names this part of the benchmark for -only. The other constants describe what the
+// fourth guest does, and are stored in Sample.Beside.
 const (
 	besides = "four guests"
 	rests   = "stands still"
 	wild    = "changes 50 MB of memory a second"
-	// bare shows what its work alone takes from the others.
+	// neighbourUnprotected isolates the cost of the fourth guest's workload from that of its
+	// checkpoints.
 	bare = "does the same without protection"
-	// allQuiet is a lab of its own.
+	// allQuiet is measured in a separate lab.
 	allQuiet = "is quiet too, and all have 4 GiB"
 )
 
 var names, addresses = []string{"one", "two", "three", "wild"}, []string{"10.77.0.51", "10.77.0.52", "10.77.0.53", "10.77.0.54"}
 
-// neighbours asks three guests whose output is held, while a fourth rests, and while it changes
-// much memory.
+// measureNeighbours measures the latency of three guests with output buffering while a fourth guest
+// is paused, and while the fourth dirties memory quickly with and without protection.
 func neighbours(ctx context.Context, binary string, files lab.GuestFiles, raw string) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
@@ -56,7 +58,8 @@ func neighbours(ctx context.Context, binary string, files lab.GuestFiles, raw st
 	return nil
 }
 
-// fourLarge asks four quiet guests of 4 GiB. Each uses 1.5 GiB, because the replicas share this machine's RAM.
+// measureFourLarge measures the latency of four idle 4 GiB guests. Each guest uses only 1.5 GiB,
+// because the replicas share this machine's RAM.
 func fourLarge(ctx context.Context, binary string, files lab.GuestFiles, raw string) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
@@ -76,7 +79,7 @@ func fourLarge(ctx context.Context, binary string, files lab.GuestFiles, raw str
 		return err
 	}
 	for range *rounds {
-		time.Sleep(2 * time.Second) // the intervals find their length
+		time.Sleep(2 * time.Second) // let the checkpoint intervals adapt
 		if err := askAll(l, addresses, latencies[0], allQuiet, raw); err != nil {
 			return err
 		}
@@ -84,11 +87,11 @@ func fourLarge(ctx context.Context, binary string, files lab.GuestFiles, raw str
 	return nil
 }
 
-// awaitProtected waits until the four guests have booted and have ft.
+// awaitProtected waits until all four guests have booted and ft protection is in effect.
 func awaitProtected(ctx context.Context, l *lab.Lab) error {
 	for i, name := range names {
 		err := lab.Eventually(ctx, patience, func() error {
-			conn, _, err := dial(l, addresses[i]) // it has booted
+			conn, _, err := dial(l, addresses[i]) // succeeds once the guest has booted
 			if err != nil {
 				return err
 			}
@@ -106,10 +109,12 @@ func awaitProtected(ctx context.Context, l *lab.Lab) error {
 	return nil
 }
 
-// latencies are what the four may take. Two processors do not give the first to so many.
+// latencies are the --latency settings to measure. With four guests, two host CPUs cannot achieve
+// the first one.
 var latencies = []string{"25ms", "100ms"}
 
-// takeTurns asks guests while the fourth does one thing after the other.
+// measureNeighbourStates sets the latency of all guests and measures the guests at addresses once
+// for each state of the fourth guest.
 func takeTurns(ctx context.Context, l *lab.Lab, names, addresses []string, latency, raw string) error {
 	for _, name := range names {
 		if _, err := l.A.CLI(ctx, "vm", "set", name, "--latency", latency); err != nil {
@@ -120,7 +125,7 @@ func takeTurns(ctx context.Context, l *lab.Lab, names, addresses []string, laten
 		if err := become(ctx, l.A, beside); err != nil {
 			return err
 		}
-		time.Sleep(2 * time.Second) // the intervals find their length
+		time.Sleep(2 * time.Second) // let the checkpoint intervals adapt
 		if err := askAll(l, addresses, latency, beside, raw); err != nil {
 			return fmt.Errorf("the fourth %s: %w", beside, err)
 		}
@@ -128,7 +133,7 @@ func takeTurns(ctx context.Context, l *lab.Lab, names, addresses []string, laten
 	return nil
 }
 
-// become has the fourth guest do that.
+// setNeighbourState pauses or resumes the fourth guest and sets its protection to match state.
 func become(ctx context.Context, h *lab.Host, beside string) error {
 	verb, level := "unpause", "ft"
 	switch beside {
@@ -140,7 +145,7 @@ func become(ctx context.Context, h *lab.Host, beside string) error {
 	if _, err := h.CLI(ctx, "vm", "set", "wild", "--protection", level); err != nil {
 		return err
 	}
-	if beside != wild { // that one runs already
+	if beside != wild { // in that state the guest is already running
 		if _, err := h.CLI(ctx, "vm", verb, "wild"); err != nil {
 			return err
 		}
@@ -154,7 +159,8 @@ func become(ctx context.Context, h *lab.Host, beside string) error {
 	})
 }
 
-// askAll asks guests at the same time.
+// measureConcurrently measures the latency of the guests at addresses in parallel and records one
+// sample for each.
 func askAll(l *lab.Lab, addresses []string, latency, beside, raw string) error {
 	type answer struct {
 		waits []float64

@@ -20,16 +20,17 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// patience bounds every wait for the guest.
+// waitTimeout limits every wait for the guest.
 const patience = 5 * time.Minute
 
-// bulk is how much a client fetches at once.
+// bulkSize is the size in bytes of a bulk download or upload.
 const bulk = 4 << 20
 
-// quiet has a guest write one durable record a second, and send one datagram.
+// quietArgs is the kernel argument that limits the guest to one durable record and one datagram per
+// second.
 const quiet = "guest.rate=1"
 
-// pair is two hosts with a guest on the first.
+// pair is a two-host lab with a guest on host a.
 type pair struct {
 	lab  *lab.Lab
 	uuid string
@@ -45,13 +46,14 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles, k kind) (
 			err = errors.Join(err, l.Close())
 		}
 	}()
-	if err := l.A.Configure("verbose: true\n"); err != nil { // its log has the steps of checkpoints
+	if err := l.A.Configure("verbose: true\n"); err != nil { // log the checkpoint step times
 		return nil, err
 	}
 	if err := errors.Join(l.HugeRAM(int64(k.RAM)<<20), l.Form(ctx)); err != nil {
 		return nil, err
 	}
-	// Without GOGC its program takes twice its memory in the end, which the guest does not have.
+	// With the default GOGC the workload's heap would grow to twice its live size, which exceeds
+	// the guest's RAM.
 	line := fmt.Sprintf("%s GOGC=25 guest.memory=32M guest.dirty=%dK", lab.KernelLine(), max(64, k.Load<<10))
 	if k.Load == 0 {
 		line += " " + quiet
@@ -67,7 +69,8 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles, k kind) (
 	return &pair{l, v.UUID}, err
 }
 
-// try protects the guest in one way, and asks it.
+// measureWith applies a protection setting to the guest and measures latency, throughput and host
+// load.
 func (p *pair) try(ctx context.Context, w way) (s Sample, err error) {
 	s.Level, s.Latency, s.Slowdown, s.Time = w.Level, w.Latency, w.Slowdown, time.Now()
 	args := []string{"vm", "set", lab.GuestName, "--protection", w.Level}
@@ -87,7 +90,7 @@ func (p *pair) try(ctx context.Context, w way) (s Sample, err error) {
 	if err != nil {
 		return s, err
 	}
-	time.Sleep(2 * time.Second) // the interval finds its length
+	time.Sleep(2 * time.Second) // let the checkpoint interval adapt
 	conn, from, err := dial(p.lab, lab.GuestAddr)
 	if err != nil {
 		return s, err
@@ -120,7 +123,7 @@ func (p *pair) try(ctx context.Context, w way) (s Sample, err error) {
 	return s, err
 }
 
-// dial connects to a guest as a client on the switch.
+// dial opens an HTTP connection to a guest from the switch's network namespace.
 func dial(l *lab.Lab, address string) (conn net.Conn, from *bufio.Reader, err error) {
 	err = lab.InNamespace(l.SwitchNS(), func() (err error) {
 		conn, err = net.DialTimeout("tcp", address+":80", patience)
@@ -129,7 +132,8 @@ func dial(l *lab.Lab, address string) (conn net.Conn, from *bufio.Reader, err er
 	return conn, bufio.NewReader(conn), err
 }
 
-// ask asks one question after the other, and gives how long each answer took, in ms.
+// measureLatency sends requests sequentially for the -span duration and returns the latency of each
+// in milliseconds.
 func ask(conn net.Conn, from *bufio.Reader) (waits []float64, err error) {
 	for began := time.Now(); time.Since(began) < *span; {
 		asked := time.Now()
@@ -141,7 +145,8 @@ func ask(conn net.Conn, from *bufio.Reader) (waits []float64, err error) {
 	return waits, nil
 }
 
-// fetch asks the guest for something, and gives it something.
+// fetch sends one HTTP request, as a POST if body is not empty, and returns the size of the
+// response body.
 func fetch(conn net.Conn, from *bufio.Reader, path string, given []byte) (int64, error) {
 	verb := "GET"
 	if len(given) > 0 {
@@ -161,7 +166,8 @@ func fetch(conn net.Conn, from *bufio.Reader, path string, given []byte) (int64,
 	return io.Copy(io.Discard, answer.Body)
 }
 
-// sent is what has left the guest's host so far.
+// bytesSent returns the number of bytes that the guest's host has transmitted so far, or 0 on
+// error.
 func (p *pair) sent(ctx context.Context) int64 {
 	out, err := exec.CommandContext(ctx, "ip", "netns", "exec", p.lab.SwitchNS(), "cat", "/sys/class/net/p"+p.lab.A.Name+"/statistics/rx_bytes").Output()
 	if err != nil {
@@ -171,7 +177,7 @@ func (p *pair) sent(ctx context.Context) int64 {
 	return n
 }
 
-// processorTime is what a process has taken.
+// cpuTime returns a process's utime + stime, or 0 on error.
 func processorTime(pid int) time.Duration {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {

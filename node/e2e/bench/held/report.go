@@ -8,23 +8,23 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is one client's work with the guest. Times are milliseconds.
+// Sample is one client's measurement of a guest. Times are in milliseconds.
 type Sample struct {
 	kind
 	Time        time.Time          `json:"time"`
 	Level       string             `json:"level"`
 	Latency     string             `json:"latency"`
 	Slowdown    string             `json:"slowdown,omitempty"`
-	Median      float64            `json:"median"` // of an answer
+	Median      float64            `json:"median"` // request latency
 	P99         float64            `json:"p99"`
-	Rate        float64            `json:"rate"` // answers a second
-	Bulk        float64            `json:"bulk"` // MB a second out of the guest
-	In          float64            `json:"in"`   // and into it
-	CPU         float64            `json:"cpu"`  // of a core, by the agent
-	Link        float64            `json:"link"` // MB a second out of the host
+	Rate        float64            `json:"rate"` // requests per second
+	Bulk        float64            `json:"bulk"` // download from the guest, MB/s
+	In          float64            `json:"in"`   // upload to the guest, MB/s
+	CPU         float64            `json:"cpu"`  // agent CPU use, as a fraction of a core
+	Link        float64            `json:"link"` // traffic sent by the host, MB/s
 	Checkpoints float64            `json:"checkpoints"`
-	Steps       map[string]float64 `json:"steps"`            // of a checkpoint: medians
-	Beside      string             `json:"beside,omitempty"` // what another guest does meanwhile
+	Steps       map[string]float64 `json:"steps"`            // median duration of each checkpoint step
+	Beside      string             `json:"beside,omitempty"` // what the fourth guest was doing
 }
 
 const head = `# Held output
@@ -68,7 +68,7 @@ On other hardware, and none of it for emulated guests:
 | [vSphere FT](https://docs.vmware.com/en/VMware-vSphere/8.0/vsphere-availability/GUID-6F893381-BD0B-4825-B4CD-414854A9D9D9.html) | all output until the next checkpoint is there | "on the order of milliseconds" on a link of 10 Gbit/s; in [normal operation](https://knowledge.broadcom.com/external/article/406486/increased-network-latency-in-vmware-ft-v.html) less than 1 to about 100 ms |
 `
 
-// report is the page with everything that the samples say.
+// report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	var page, times strings.Builder
 	page.WriteString(head)

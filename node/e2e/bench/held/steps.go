@@ -8,12 +8,13 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// steps are those of a checkpoint, as the agent of the guest's host logs them, in order.
+// steps lists the steps of a checkpoint in order, under the names that the owner's agent logs.
 var steps = []string{"stop", "memory", "devices", "continue", "pause", "send", "acknowledge"}
 
 var logged = regexp.MustCompile(`(\w+)=([0-9.]+(?:ns|µs|ms|s))\b`)
 
-// stepsOf are the medians of the steps in a log, in milliseconds, and how many checkpoints it has.
+// stepMedians parses an agent log and returns the median duration of each checkpoint step in
+// milliseconds, and the number of checkpoints.
 func stepsOf(log string) (medians map[string]float64, checkpoints int) {
 	all := map[string][]float64{}
 	for line := range strings.Lines(log) {

@@ -1,3 +1,3 @@
-// Command migrate measures what moving a running guest costs: vmctl's way, without and with
-// protection, and QEMU's own migration, in turns.
+// Command migrate measures the duration and downtime of live migration. It alternates between
+// vmctl, with protected and unprotected guests, and QEMU's native migration.
 package main

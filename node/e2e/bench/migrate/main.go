@@ -40,7 +40,7 @@ func run(ctx context.Context) error {
 	return samples.Measure(*out, *more, func(raw string) error { return measure(ctx, binary, files, raw) }, report)
 }
 
-// Ways to move a guest.
+// Migration methods, as stored in Sample.Way.
 const (
 	byQEMU      = "QEMU"
 	unprotected = "vmctl, not protected"
@@ -48,17 +48,18 @@ const (
 	protected   = "vmctl, protected"
 )
 
-// ways take turns in this order: after a move without protection nothing is left on the other
-// host, as the last one wants it.
+// methods lists the migration methods in execution order. The last method expects a peer without
+// the guest's disks, which is the state that migrating an unprotected guest leaves behind.
 var ways = []string{byQEMU, protected, there, unprotected}
 
-// gigabit is the slower of the two links, in bits a second.
+// gigabit is the rate of the slower link in bits per second.
 const gigabit = 1_000_000_000
 
-// links are the names of the unbounded link and of the slower one.
+// links maps Sample.Gigabit to the name of the link.
 var links = map[bool]string{false: "unbounded", true: "1 Gbit/s"}
 
-// wanted says of each of these whether it is to be measured.
+// selector returns a predicate that reports whether -only selects a name from all. If -only
+// mentions none of these names, every name is selected.
 func wanted(all ...string) func(string) bool {
 	var some []string
 	for _, one := range strings.Split(*only, ";") {
@@ -69,7 +70,7 @@ func wanted(all ...string) func(string) bool {
 	return func(one string) bool { return len(some) == 0 || slices.Contains(some, one) }
 }
 
-// measure makes rounds until there are enough samples or the time is over.
+// measure runs rounds until there are enough samples or the time budget is spent.
 func measure(ctx context.Context, binary string, files lab.GuestFiles, raw string) error {
 	began := time.Now()
 	done, err := samples.Read[Sample](raw)
@@ -99,7 +100,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 					if err := s.link(ctx, slow); err != nil {
 						return err
 					}
-					for i := range ways { // nobody is always first
+					for i := range ways { // rotate the order to avoid bias
 						way := ways[(round+i)%len(ways)]
 						if !wanted(ways...)(way) {
 							continue
@@ -124,7 +125,8 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 	return nil
 }
 
-// under has two guests that do the same: one of vmctl's, one of a plain QEMU.
+// withTestbed boots two guests with the same workload, one under vmctl and one in a plain QEMU, and
+// calls f.
 func under(ctx context.Context, binary string, files lab.GuestFiles, load load, f func(*stage) error) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {

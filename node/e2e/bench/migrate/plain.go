@@ -21,8 +21,8 @@ const (
 	port      = 4444
 )
 
-// plain is a guest in a QEMU that nobody looks after. Both hosts have its disk, as with
-// shared storage: none of it is copied.
+// plainGuest is a guest in a QEMU that vmctl does not manage. Both hosts open the same disk image,
+// as with shared storage, so migration copies no disk data.
 type plain struct {
 	lab     *lab.Lab
 	files   lab.GuestFiles
@@ -47,13 +47,13 @@ func (p *plain) begin(ctx context.Context, at *lab.Host) (err error) {
 		return err
 	}
 	defer recorder.Stop()
-	if _, err := recorder.WaitOn(ctx, at.Name, time.Now(), patience); err != nil { // it boots
+	if _, err := recorder.WaitOn(ctx, at.Name, time.Now(), patience); err != nil { // wait for the guest to boot
 		return err
 	}
 	return p.stop(ctx)
 }
 
-// start runs a QEMU on a host; more are its further arguments.
+// start launches a QEMU on a host, with extraArgs appended to its command line.
 func (p *plain) start(ctx context.Context, at *lab.Host, more ...string) (*exec.Cmd, *qmp.Client, error) {
 	p.started++
 	if err := p.tap(ctx, at); err != nil {
@@ -80,7 +80,8 @@ func (p *plain) start(ctx context.Context, at *lab.Host, more ...string) (*exec.
 	return cmd, monitor, err
 }
 
-// tap makes a new one for each QEMU: one that had another user keeps what that has set.
+// recreateTap creates a new tap device for each QEMU, because a reused tap keeps the settings of
+// its previous user.
 func (p *plain) tap(ctx context.Context, at *lab.Host) error {
 	script := strings.ReplaceAll("ip -n NS link del plain0 2>/dev/null; ip -n NS tuntap add dev plain0 mode tap && ip -n NS link set plain0 master br0 up", "NS", at.Namespace())
 	if out, err := exec.CommandContext(ctx, "sh", "-c", script).CombinedOutput(); err != nil {
@@ -92,9 +93,9 @@ func (p *plain) tap(ctx context.Context, at *lab.Host) error {
 func (p *plain) stop(ctx context.Context) error   { return p.monitor.Execute(ctx, "stop", nil, nil) }
 func (p *plain) resume(ctx context.Context) error { return p.monitor.Execute(ctx, "cont", nil, nil) }
 
-// move has QEMU migrate the guest, and says how many megabytes of memory it sent, and in how
-// many milliseconds the QEMU that takes the guest was up. It has to be told how fast the link
-// is, or it misjudges how long the guest will stand still.
+// migrate runs QEMU's native migration to host to. It returns the megabytes of RAM sent and the
+// startup time of the destination QEMU in milliseconds. QEMU must be given the link speed in bits
+// per second, or it misestimates the downtime.
 func (p *plain) move(ctx context.Context, to *lab.Host, link int) (sent, start float64, err error) {
 	began := time.Now()
 	next, monitor, err := p.start(ctx, to, "-incoming", fmt.Sprintf("tcp:%s:%d", to.Addr, port))

@@ -8,18 +8,18 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is one move. Times are milliseconds.
+// Sample is the result of one migration. Times are in milliseconds.
 type Sample struct {
 	Round   int       `json:"round"`
 	Time    time.Time `json:"time"`
 	Way     string    `json:"way"`
 	Load    string    `json:"load"`
-	Gigabit bool      `json:"gigabit"` // the link was bounded
-	Total   float64   `json:"total"`   // from the command to its end
-	Start   float64   `json:"start"`   // of it, until the QEMU that takes the guest is up; 0: the move does that beside the rest
-	Gap     float64   `json:"gap"`     // in which nobody heard the guest
-	Sent    float64   `json:"sent"`    // of its memory, in megabytes
-	Lost    bool      `json:"lost"`    // the guest hung afterwards, or booted anew
+	Gigabit bool      `json:"gigabit"` // the link was limited to 1 Gbit/s
+	Total   float64   `json:"total"`   // duration of the whole command
+	Start   float64   `json:"start"`   // destination QEMU startup, part of Total; 0 if it overlaps other work
+	Gap     float64   `json:"gap"`     // downtime as seen on the network
+	Sent    float64   `json:"sent"`    // guest RAM sent, MB
+	Lost    bool      `json:"lost"`    // the guest hung or rebooted
 }
 
 const head = `# Migration
@@ -53,7 +53,7 @@ const tail = `
 | no longer gap than QEMU's | the last checkpoint and the new owner are made durable on both hosts, 40 ms, and QEMU loads its devices, 30 ms. The rest QEMU has as well: the guest's code is translated anew |
 `
 
-// report is the page with everything that the samples say.
+// report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	var page strings.Builder
 	fmt.Fprintf(&page, head, rate)

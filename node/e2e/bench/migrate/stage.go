@@ -11,17 +11,17 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// patience bounds every wait for a guest.
+// waitTimeout limits every wait for a guest.
 const patience = 5 * time.Minute
 
-// awake bounds the wait for the first sign of life of a guest that was moved.
+// firstDatagramTimeout limits the wait for a guest's first datagram after a migration or a resume.
 const awake = 20 * time.Second
 
-// load is a guest.
+// load describes a guest's size and workload.
 type load struct {
 	name   string
-	memory string // in megabytes
-	work   string // its kernel's words
+	memory string // RAM in MiB
+	work   string // kernel arguments that configure the workload
 }
 
 var loads = []load{
@@ -31,20 +31,20 @@ var loads = []load{
 	{"idle, 4 GiB", "4096", "guest.memory=4M guest.idle=3400M guest.dirty=64K guest.every=100"},
 }
 
-// rate is how often in a second a guest gives a sign of life.
+// datagramRate is the number of datagrams that a guest sends per second.
 const rate = 100
 
-// side is where a guest runs, and where it goes next.
+// placement holds a guest's current host and its next migration destination.
 type side struct{ at, to *lab.Host }
 
-// stage has the two guests, of which one at a time runs.
+// testbed holds the vmctl guest and the plain QEMU guest. Only one of them runs at a time.
 type stage struct {
 	lab          *lab.Lab
 	ours, theirs side
 	vm           api.VM
 	plain        plain
-	speed        int  // of the link, in bits a second
-	left         bool // the other host may have disks of our guest
+	speed        int  // link speed, bit/s
+	left         bool // the peer may still have the vmctl guest's disks
 }
 
 func (s *stage) begin(ctx context.Context, files lab.GuestFiles, load load) (err error) {
@@ -67,7 +67,8 @@ func (s *stage) begin(ctx context.Context, files lab.GuestFiles, load load) (err
 
 func (s *stage) end() { s.plain.end() }
 
-// link bounds what the hosts send, or does not.
+// setLink limits both hosts' outgoing traffic to 1 Gbit/s if slow is set, and removes the limit
+// otherwise.
 func (s *stage) link(ctx context.Context, slow bool) error {
 	s.speed = 100 * gigabit
 	if slow {
@@ -86,7 +87,8 @@ func (s *stage) link(ctx context.Context, slow bool) error {
 	return nil
 }
 
-// move moves one of the guests to the other host, while the other guest stands still.
+// migrate resumes the guest that belongs to method, migrates it to the other host, and pauses it
+// again. The other guest stays paused.
 func (s *stage) move(ctx context.Context, way string) (sample Sample, err error) {
 	where := &s.ours
 	uuid := s.vm.UUID
@@ -114,7 +116,7 @@ func (s *stage) move(ctx context.Context, way string) (sample Sample, err error)
 	defer recorder.Stop()
 	time.Sleep(time.Second)
 	if _, err := recorder.WaitOn(ctx, where.at.Name, time.Time{}, awake); err != nil && way == byQEMU && ctx.Err() == nil {
-		return s.lose(ctx) // it hangs since its last move
+		return s.lose(ctx) // hung since its previous migration
 	} else if err != nil {
 		return sample, err
 	}
@@ -151,13 +153,13 @@ func (s *stage) move(ctx context.Context, way string) (sample Sample, err error)
 	return sample, nil
 }
 
-// lose begins QEMU's guest anew, which hangs.
+// rebootLostGuest restarts the hung plain QEMU guest and returns a sample marked as lost.
 func (s *stage) lose(ctx context.Context) (Sample, error) {
 	s.plain.end()
 	return Sample{Way: byQEMU, Time: time.Now(), Lost: true}, s.plain.begin(ctx, s.theirs.at)
 }
 
-// protect waits until the guest has the protection that a way begins with.
+// prepareFor puts the vmctl guest and the peer into the initial state that method requires.
 func (s *stage) protect(ctx context.Context, way string) error {
 	switch way {
 	case protected:
@@ -168,14 +170,14 @@ func (s *stage) protect(ctx context.Context, way string) error {
 	if err := s.set(ctx, "none"); err != nil || !s.left {
 		return err
 	}
-	if _, err := s.ours.at.CLI(ctx, "migrate", lab.GuestName); err != nil { // which leaves nothing
+	if _, err := s.ours.at.CLI(ctx, "migrate", lab.GuestName); err != nil { // leaves no disks behind
 		return err
 	}
 	s.ours.at, s.ours.to, s.left = s.ours.to, s.ours.at, false
 	return nil
 }
 
-// set has our guest protected at a level, and waits until it is.
+// setProtection sets the vmctl guest's protection level and waits until the level is in effect.
 func (s *stage) set(ctx context.Context, level string) error {
 	if _, err := s.ours.at.CLI(ctx, "vm", "set", lab.GuestName, "--protection", level); err != nil {
 		return err

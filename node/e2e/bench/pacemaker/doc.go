@@ -1,13 +1,12 @@
-// Package pacemaker makes the pair that vmctl is compared with: two hosts of
-// the lab that are containers with systemd, corosync, pacemaker, libvirt and
-// the resource agent VirtualDomain, all from Debian's packages and as they come,
-// the guest's disk on a directory that both share, and a power switch that a
-// fence agent talks to over the network.
+// Package pacemaker builds the two-node Pacemaker cluster that vmctl is compared with. The nodes
+// are lab hosts that run as containers with systemd, corosync, Pacemaker, libvirt and the
+// VirtualDomain resource agent, all from unmodified Debian packages. The guest's disk is in a
+// directory that both nodes share, and a fence agent controls a simulated power switch over the
+// network.
 //
-// What was changed from Debian's defaults is in files/ and in layer.go, with the
-// reason. Everything is made to be fair to pacemaker: fencing succeeds at once,
-// nothing delays it, shared storage never fails.
+// Every deviation from Debian's defaults is in files/ or layer.go, with its reason. The setup
+// favours Pacemaker: fencing has no delay and succeeds immediately, and shared storage never fails.
 //
-// Hosts lose power as the lab's hosts do. Containers, mounts and control groups
-// go with the lab, also when this process is killed.
+// Power cuts work as for any lab host. Containers, mounts and cgroups are removed with the lab,
+// even if this process is killed.
 package pacemaker

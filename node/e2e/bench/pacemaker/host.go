@@ -14,7 +14,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// host is one of the pair's with its file system.
+// host returns the container for a lab host, with its root file system and the shared directory.
 func (p *Pair) host(h *lab.Host) *container.Host {
 	return &container.Host{Host: h, Tree: p.tree, Binds: []string{p.shared + ":" + shared}}
 }
@@ -24,16 +24,16 @@ func (p *Pair) PowerOn(ctx context.Context, h *lab.Host) error {
 	return p.power.set(h.Name, true, func() error { return p.host(h).Boot(ctx) })
 }
 
-// PowerCut takes the power away.
+// PowerCut powers a host off without warning.
 func (p *Pair) PowerCut(ctx context.Context, h *lab.Host) error {
 	return p.power.set(h.Name, false, func() error { return h.PowerCut(ctx) })
 }
 
-// Offs are the orders of fence agents after a time.
+// FenceOps returns the power-off requests that fence agents made after the given time.
 func (p *Pair) Offs(after time.Time) []Off { return p.power.orders(after) }
 
-// SetTiming changes corosync's timing while one host is off: the other takes it
-// over at once, the one that is off when it boots.
+// SetTiming changes the corosync timing while one host is powered off. The running host, on,
+// reloads the configuration immediately; the other host reads it at boot.
 func (p *Pair) SetTiming(ctx context.Context, on *lab.Host, timing Timing) error {
 	if err := p.writeConfig(timing); err != nil {
 		return err
@@ -49,7 +49,7 @@ func (p *Pair) run(ctx context.Context, h *lab.Host, args ...string) (string, er
 	return p.host(h).Run(ctx, args...)
 }
 
-// Started is when the guest's QEMU on a host was started.
+// QEMUStartTime returns when the guest's QEMU process on a host was started.
 func (p *Pair) Started(ctx context.Context, h *lab.Host) (time.Time, error) {
 	pid := h.QEMU(ctx, UUID)
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
@@ -69,7 +69,7 @@ func (p *Pair) Started(ctx context.Context, h *lab.Host) (time.Time, error) {
 	return time.Now().Add(time.Duration(ticks)*time.Second/hertz - time.Duration(now.Nano())), nil
 }
 
-// Journal is the end of a host's log.
+// Journal returns the last lines of a host's systemd journal.
 func (p *Pair) Journal(ctx context.Context, h *lab.Host, lines int) string {
 	out, _ := p.run(ctx, h, "journalctl", "--no-pager", "-n", strconv.Itoa(lines))
 	return out

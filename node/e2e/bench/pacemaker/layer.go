@@ -13,7 +13,8 @@ import (
 //go:embed files
 var files embed.FS
 
-// fill is a file of files/ with its words in capitals replaced.
+// renderFile returns an embedded file from files/ with its upper-case placeholders substituted.
+// replacements holds pairs of placeholder and value.
 func fill(name string, words ...string) (string, error) {
 	data, err := files.ReadFile("files/" + name)
 	if err != nil {
@@ -22,7 +23,7 @@ func fill(name string, words ...string) (string, error) {
 	return strings.NewReplacer(words...).Replace(string(data)), nil
 }
 
-// writeLayer writes what a host has beyond its packages.
+// writeLayer writes a host's configuration files into its overlay layer.
 func (p *Pair) writeLayer(h *lab.Host) error {
 	fence, err := fill("fence_lab")
 	if err != nil {
@@ -32,10 +33,10 @@ func (p *Pair) writeLayer(h *lab.Host) error {
 	for path, text := range map[string]string{
 		"etc/hostname": h.Name + "\n",
 		"etc/hosts":    fmt.Sprintf("127.0.0.1 localhost\n%s a\n%s b\n", p.A.Addr, p.B.Addr),
-		// In a container libvirt cannot give the guest to another user, nor label it.
+		// In a container, libvirt can neither run QEMU as another user nor apply security labels.
 		"etc/libvirt/qemu.conf": "user = \"root\"\ngroup = \"root\"\nsecurity_driver = \"none\"\n",
-		// libvirtd ends when it has had nothing to do for two minutes: then a
-		// takeover would wait for its start.
+		// By default libvirtd exits after two idle minutes, and a failover would have to wait for
+		// it to start.
 		"etc/default/libvirtd": "LIBVIRTD_ARGS=\"\"\n",
 		"usr/sbin/fence_lab":   fence,
 	} {
@@ -47,7 +48,7 @@ func (p *Pair) writeLayer(h *lab.Host) error {
 			return err
 		}
 	}
-	// One file for both, as on shared storage: it changes with the timing.
+	// Both hosts link to one shared corosync.conf, so that a timing change reaches both.
 	link := filepath.Join(upper, "etc/corosync/corosync.conf")
 	if err := os.MkdirAll(filepath.Dir(link), 0o755); err != nil {
 		return err
@@ -55,18 +56,18 @@ func (p *Pair) writeLayer(h *lab.Host) error {
 	return os.Symlink(shared+"/corosync.conf", link)
 }
 
-// Timing of corosync's membership.
+// Timing is a corosync.conf fragment that sets the membership timeouts.
 type Timing string
 
-// Timings that are measured.
+// The timings that are measured.
 const (
 	Defaults Timing = ""
-	// Tuned is what people set on a quiet network of their own: a host is lost
-	// after one second without a word, and 1.2 s are spent to agree on it.
+	// Tuned is a typical setting for a quiet, dedicated network: a 1 s token timeout and 1.2 s to
+	// reach consensus.
 	Tuned Timing = "\ttoken: 1000\n\tconsensus: 1200\n"
 )
 
-// writeConfig writes the cluster's configuration with a timing.
+// writeConfig writes the shared corosync.conf with the given timing.
 func (p *Pair) writeConfig(timing Timing) error {
 	text, err := fill("corosync.conf", "TIMING", string(timing), "ADDR_a", p.A.Addr, "ADDR_b", p.B.Addr)
 	if err != nil {
@@ -75,7 +76,8 @@ func (p *Pair) writeConfig(timing Timing) error {
 	return write(filepath.Join(p.shared, "corosync.conf"), text, 0o644)
 }
 
-// writeGuest puts the guest on the shared directory.
+// writeGuest copies the guest's kernel, initrd and disk to the shared directory and writes its
+// libvirt domain XML.
 func (p *Pair) writeGuest(guest lab.GuestFiles) error {
 	for from, to := range map[string]string{guest.Kernel: "kernel", guest.Initrd: "initrd", guest.Disk: "disk.raw"} {
 		data, err := os.ReadFile(from)

@@ -15,22 +15,23 @@ import (
 )
 
 const (
-	// UUID is the guest's.
+	// GuestUUID is the UUID of the libvirt domain.
 	UUID = "6d2f4b0e-5c1d-4f0a-9a57-1f3f5a1c7e11"
 
-	shared   = "/shared" // as hosts see the shared directory
+	shared   = "/shared" // mount point of the shared directory in the containers
 	patience = 3 * time.Minute
 )
 
-// Pair is two hosts with pacemaker and one guest.
+// Pair is a two-node Pacemaker cluster with one guest.
 type Pair struct {
 	*lab.Lab
 	tree   string
-	shared string // the directory that both hosts share
+	shared string // path of the shared directory outside the containers
 	power  *powerSwitch
 }
 
-// New lays the pair's network, boots the hosts and starts the guest.
+// New creates the lab network, boots both hosts from the root file system tree and starts the
+// guest.
 func New(ctx context.Context, tree string, guest lab.GuestFiles, timing Timing) (_ *Pair, err error) {
 	l, err := lab.New(ctx, "", func(string, ...any) {})
 	if err != nil {
@@ -59,7 +60,7 @@ func New(ctx context.Context, tree string, guest lab.GuestFiles, timing Timing) 
 	return p, nil
 }
 
-// Close removes everything.
+// Close stops the power switch and tears down the lab.
 func (p *Pair) Close() error {
 	var err error
 	if p.power != nil {
@@ -68,13 +69,14 @@ func (p *Pair) Close() error {
 	return errors.Join(p.Lab.Close(), err)
 }
 
-// form makes the hosts one cluster that runs the guest.
+// form waits for both nodes to join, loads the cluster configuration (CIB) and waits until the
+// guest is started.
 func (p *Pair) form(ctx context.Context) error {
 	if err := p.online(ctx, p.A); err != nil {
 		return err
 	}
 	for _, h := range []*lab.Host{p.A, p.B} {
-		// libvirt learns once and for all what QEMU can do.
+		// Warm libvirt's cache of QEMU capabilities.
 		if out, err := p.run(ctx, h, "virsh", "-q", "-c", "qemu:///system", "domcapabilities", "--virttype", "qemu"); err != nil {
 			return fmt.Errorf("libvirt on %s: %w: %s", h.Name, err, out)
 		}
@@ -96,8 +98,7 @@ func (p *Pair) form(ctx context.Context) error {
 	return p.Settled(ctx, p.A)
 }
 
-// Settled waits until both hosts are members and nothing is left to do, as a
-// host sees it.
+// WaitSettled waits until host h sees both nodes online and Pacemaker has no pending actions.
 func (p *Pair) Settled(ctx context.Context, h *lab.Host) error {
 	if err := p.online(ctx, h); err != nil {
 		return err
@@ -112,14 +113,15 @@ func (p *Pair) online(ctx context.Context, h *lab.Host) error {
 	return lab.Eventually(ctx, patience, func() error {
 		out, err := p.run(ctx, h, "crm_mon", "-1")
 		if err != nil || !strings.Contains(out, "Online: [ a b ]") {
-			time.Sleep(500 * time.Millisecond) // looking costs the hosts processor time
+			time.Sleep(500 * time.Millisecond) // polling costs the hosts CPU time
 			return fmt.Errorf("host %s does not see both online: %v: %s", h.Name, err, out)
 		}
 		return nil
 	})
 }
 
-// Owner is the host that runs the guest, and the other one.
+// Owner returns the host that runs the guest and the other host. It fails unless exactly one host
+// runs the guest.
 func (p *Pair) Owner(ctx context.Context) (owner, other *lab.Host, err error) {
 	switch a, b := p.A.QEMU(ctx, UUID), p.B.QEMU(ctx, UUID); {
 	case a != 0 && b == 0:

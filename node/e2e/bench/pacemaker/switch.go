@@ -12,15 +12,15 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// Off is one order of a fence agent to cut a host's power.
+// FenceOp records a fence agent's request to power a host off.
 type Off struct {
 	Host            string
 	Asked, Answered time.Time
-	WasOn           bool // the host ran: pacemaker took a live one for dead
+	WasOn           bool // Pacemaker fenced a host that was still running
 }
 
-// powerSwitch is the hosts' power, and the network service that fence agents
-// ask. Orders and the bench's own cuts are taken one after the other.
+// powerSwitch tracks the hosts' power state and serves fence agents over TCP. mu serializes fence
+// requests with the benchmark's own power operations.
 type powerSwitch struct {
 	listener net.Listener
 	hosts    map[string]*lab.Host
@@ -73,7 +73,8 @@ func (s *powerSwitch) answer(conn net.Conn) {
 	_, _ = fmt.Fprintln(conn, state)
 }
 
-// order carries one order out and says what the host's power is then.
+// execute performs a fence agent's action and returns the host's resulting power state, or
+// "failed".
 func (s *powerSwitch) order(action, host string, asked time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,7 +95,7 @@ func (s *powerSwitch) order(action, host string, asked time.Time) string {
 	return "off"
 }
 
-// set changes a host's power by act.
+// set calls act to power a host on or off, and records the new state if act succeeds.
 func (s *powerSwitch) set(host string, on bool, act func() error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,7 +106,7 @@ func (s *powerSwitch) set(host string, on bool, act func() error) error {
 	return err
 }
 
-// orders are those to cut a host's power after a time.
+// fenceOpsAfter returns the power-off requests made after the given time.
 func (s *powerSwitch) orders(after time.Time) (list []Off) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

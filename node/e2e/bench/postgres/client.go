@@ -14,10 +14,11 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// server is how psql finds the database, from the switch.
+// connInfo is the libpq connection string for reaching the database from the switch's namespace.
 const server = "host=" + lab.GuestAddr + " user=postgres dbname=postgres connect_timeout=30"
 
-// keepalives are what a client needs that a crash of its server is not to keep waiting.
+// keepalives are the libpq options that keep a client from waiting forever after its server
+// crashes.
 const keepalives = " keepalives_idle=2 keepalives_interval=1 keepalives_count=3"
 
 func psql(ctx context.Context, l *lab.Lab, server string, args ...string) *exec.Cmd {
@@ -25,7 +26,7 @@ func psql(ctx context.Context, l *lab.Lab, server string, args ...string) *exec.
 	return exec.CommandContext(ctx, "ip", args...)
 }
 
-// query is one answer of the database, on a connection of its own.
+// query runs SQL on a new connection and returns psql's output.
 func query(ctx context.Context, l *lab.Lab, text string) (string, error) {
 	out, err := psql(ctx, l, server, "-c", text).CombinedOutput()
 	if err != nil {
@@ -34,26 +35,27 @@ func query(ctx context.Context, l *lab.Lab, text string) (string, error) {
 	return string(out), err
 }
 
-// client commits all the time, by psql, over one connection as long as that lasts.
+// client commits transactions continuously through psql, and reconnects only when its connection
+// breaks.
 type client struct {
 	id     int
 	lab    *lab.Lab
 	server string
 
 	mu       sync.Mutex
-	asked    int // the transaction under way, or the last
+	asked    int // number of the current or most recent transaction
 	commits  map[int]time.Time
-	signs    []sign // of the server
+	signs    []sign // in chronological order
 	stopping bool
 }
 
-// sign is one of the server: a commit, or the end of a connection.
+// response is an observed reaction of the server: a commit, or the loss of the connection.
 type sign struct {
 	at    time.Time
 	ended bool
 }
 
-// first is the first sign since then.
+// firstResponse returns the first response at or after since.
 func (c *client) first(since time.Time) (first sign, ok bool) {
 	c.note(func() {
 		if i := slices.IndexFunc(c.signs, func(s sign) bool { return !s.at.Before(since) }); i >= 0 {
@@ -63,7 +65,7 @@ func (c *client) first(since time.Time) (first sign, ok bool) {
 	return first, ok
 }
 
-// run commits until stop is called.
+// run commits transactions until c.stopping is set or ctx is cancelled.
 func (c *client) run(ctx context.Context) {
 	for ctx.Err() == nil && !c.stops() {
 		if err := c.connection(ctx); err != nil {
@@ -83,8 +85,8 @@ func (c *client) stops() (stops bool) {
 	return stops
 }
 
-// connection commits until the connection ends. Each transaction changes the client's
-// own row, which stays locked if it does not end.
+// runSession commits transactions until the connection breaks or the client is stopped. Each
+// transaction updates the client's own row, so an orphaned transaction leaves that row locked.
 func (c *client) connection(ctx context.Context) error {
 	cmd := psql(ctx, c.lab, c.server)
 	in, err := cmd.StdinPipe()

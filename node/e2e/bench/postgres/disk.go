@@ -14,14 +14,14 @@ import (
 	"vmctl/packaging/testguest"
 )
 
-// Debian's packages that the guest's disk has.
+// The Debian release and the packages installed on the guest's disk.
 const suite, packages = "bookworm", "postgresql,postgresql-15,busybox-static"
 
-// scale is that of pgbench's tables: 13 million accounts in 1.9 GiB.
+// scale is pgbench's scale factor: 13 million accounts in 1.9 GiB.
 const scale = 130
 
-// fillDatabase creates those tables on this host, in seconds; an emulated guest would take an hour.
-// The server listens on no port meanwhile.
+// fillDatabase is a script that creates pgbench's tables on this host. That takes seconds, whereas
+// an emulated guest would need an hour. The server listens on no TCP port meanwhile.
 const fillDatabase = `mkdir -p -m 777 /run/postgresql /dev/shm
 as() { setpriv --reuid=postgres --regid=postgres --clear-groups "$@"; }
 bin=/usr/lib/postgresql/15/bin
@@ -34,8 +34,8 @@ as $bin/psql -c "create extension pg_prewarm" postgres`
 //go:embed files/workload
 var workload []byte
 
-// serverFiles makes a guest that is the test guest with a PostgreSQL server on its disk.
-// The disk is made once, in the cache.
+// serverFiles returns a variant of the test guest that runs a PostgreSQL server from its disk. The
+// disk image is built once and cached.
 func serverFiles(ctx context.Context, root, dir string, files lab.GuestFiles) (lab.GuestFiles, error) {
 	script := filepath.Join(dir, "workload")
 	if err := os.WriteFile(script, workload, 0o755); err != nil {
@@ -64,7 +64,7 @@ func makeDisk(ctx context.Context, disk string) error {
 	steps := [][]string{
 		{"mmdebstrap", "--quiet", "--variant=minbase", "--aptopt=APT::Install-Recommends false", excluded + "man/*", excluded + "doc/*", excluded + "locale/*",
 			"--include=" + packages, suite, tree},
-		// The compiler of queries is large and is not used.
+		// Remove LLVM: the JIT compiler is large and unused.
 		{"sh", "-c", `rm -f "$1"/usr/lib/x86_64-linux-gnu/libLLVM* "$1"/var/cache/apt/*.bin "$1"/var/lib/apt/lists/*_*
 echo "host all all all trust" >"$1"/etc/postgresql/15/main/pg_hba.conf`, "sh", tree},
 		{"chroot", tree, "sh", "-ec", fmt.Sprintf(fillDatabase, scale)},

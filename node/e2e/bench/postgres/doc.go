@@ -1,5 +1,5 @@
-// Command postgres cuts the power of the host of a PostgreSQL server whose clients
-// commit all the time, protected by checkpoints and by replicated disks alone. It
-// measures how long connections hang, whether rows stay locked, and which commits are
-// lost. It writes bench/postgres.md. It is `make bench-postgres`.
+// Command postgres cuts the power of a PostgreSQL server's host while clients commit continuously.
+// It covers protection by checkpoints and by disk replication alone, and measures how long
+// connections stall, whether rows stay locked, and which commits are lost. It writes
+// bench/postgres.md. Run it with `make bench-postgres`.
 package main

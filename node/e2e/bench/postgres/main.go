@@ -59,7 +59,8 @@ func run(ctx context.Context) error {
 	}, report)
 }
 
-// measure takes one guest through all levels. The cuts with restart come last, because a boot empties the cache.
+// measure runs one guest through all protection levels. The power cuts at level restart come last,
+// because a reboot empties the guest's page cache.
 func measure(ctx context.Context, p *pair, raw string) error {
 	for _, l := range levels {
 		for _, n := range pgbenchClients {

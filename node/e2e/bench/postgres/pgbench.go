@@ -13,10 +13,12 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// pgbenchTime is how long it runs in a round: from before the cut until after the takeover.
+// pgbenchTime is how long pgbench runs in a round. The run must span the power cut and the
+// failover.
 const pgbenchTime = 15 * time.Second
 
-// pgbench is PostgreSQL's own, with its usual transaction. It gives up when a connection breaks.
+// pgbench is a running pgbench process with the default transaction. It aborts when a connection
+// breaks.
 type pgbench struct {
 	lab  *lab.Lab
 	cmd  *exec.Cmd
@@ -28,7 +30,7 @@ func pgbenchCommand(ctx context.Context, l *lab.Lab, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "ip", append(append([]string{"netns", "exec", l.SwitchNS(), "pgbench"}, args...), server)...)
 }
 
-// warm reads the tables into the guest's page cache.
+// warmCache reads pgbench's accounts table into the guest's page cache.
 func warm(ctx context.Context, l *lab.Lab) error {
 	_, err := query(ctx, l, "select pg_prewarm(oid, 'read') from pg_class where relname like 'pgbench_accounts%'")
 	return err
@@ -36,7 +38,7 @@ func warm(ctx context.Context, l *lab.Lab) error {
 
 var rate = regexp.MustCompile(`tps = ([0-9.]+)`)
 
-// throughput sets the guest's protection, and runs pgbench alone.
+// throughput sets the guest's protection level and measures pgbench with no other clients.
 func (p *pair) throughput(ctx context.Context, level string, clients int) (s Sample, err error) {
 	if err := p.protect(ctx, level); err != nil {
 		return s, err
@@ -51,7 +53,7 @@ func (p *pair) throughput(ctx context.Context, level string, clients int) (s Sam
 	return s, err
 }
 
-// startPgbench returns once it has committed.
+// startPgbench starts pgbench and returns after its first commit.
 func startPgbench(ctx context.Context, l *lab.Lab) (*pgbench, error) {
 	if _, err := query(ctx, l, "truncate pgbench_history"); err != nil {
 		return nil, err
@@ -80,7 +82,8 @@ func (p *pgbench) rows(ctx context.Context) (int, error) {
 
 var processed = regexp.MustCompile(`number of transactions actually processed: (\d+)`)
 
-// judge waits for its end, and adds what it knows to be committed, and what of that the server lacks.
+// verify waits for pgbench to exit, and adds to s the commits that were acknowledged to pgbench and
+// the number of those that the server no longer has.
 func (p *pgbench) judge(ctx context.Context, s *Sample) error {
 	err := p.cmd.Wait()
 	found := processed.FindSubmatch(p.said.Bytes())
@@ -90,7 +93,7 @@ func (p *pgbench) judge(ctx context.Context, s *Sample) error {
 	if s.Time.After(p.ends) {
 		return fmt.Errorf("pgbench had ended before the cut: the machine is too slow")
 	}
-	s.Pgbench, _ = strconv.Atoi(string(found[1])) // digits
+	s.Pgbench, _ = strconv.Atoi(string(found[1])) // the pattern matches only digits
 	rows, err := p.rows(ctx)
 	s.Commits, s.Lost = s.Commits+s.Pgbench, s.Lost+max(0, s.Pgbench-rows)
 	return err

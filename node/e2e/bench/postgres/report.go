@@ -8,19 +8,20 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is one power cut, or with Clients one run of pgbench alone. Times are seconds.
+// Sample is the result of one power cut or, if Clients is set, of one throughput run. Times are in
+// seconds.
 type Sample struct {
 	Level   string    `json:"level"`
 	Time    time.Time `json:"time"`
-	Away    float64   `json:"away"`   // from the cut until the guest ran, or the server answered after a boot
-	Ended   int       `json:"ended"`  // connections that could not go on
-	Hang    float64   `json:"hang"`   // from there until the last of them was reset
-	Commit  float64   `json:"commit"` // and until the last of the others had its next commit
+	Away    float64   `json:"away"`   // downtime until the guest resumed, or the rebooted server responded
+	Ended   int       `json:"ended"`  // number of broken connections
+	Hang    float64   `json:"hang"`   // time from recovery until the last of them was reset
+	Commit  float64   `json:"commit"` // time from recovery until every other connection had committed
 	Locked  int       `json:"locked"`
-	Commits int       `json:"commits"`           // that clients knew of
-	Pgbench int       `json:"pgbench,omitempty"` // of them
-	Lost    int       `json:"lost"`              // of them
-	Since   float64   `json:"since"`             // from the oldest that was lost to the cut
+	Commits int       `json:"commits"`           // commits acknowledged to clients
+	Pgbench int       `json:"pgbench,omitempty"` // pgbench's share of Commits
+	Lost    int       `json:"lost"`              // acknowledged commits that were lost
+	Since   float64   `json:"since"`             // age of the oldest lost commit at the power cut
 	Clients int       `json:"clients,omitempty"`
 	TPS     float64   `json:"tps,omitempty"`
 }
@@ -36,7 +37,7 @@ hosts as namespaces, the guest emulated (TCG, one CPU). The guest has 4 GiB, and
 |---|---|---|---|---|---|---|---|---|---|
 `
 
-// report is the page with everything that the samples say.
+// report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	var page strings.Builder
 	page.WriteString(head)

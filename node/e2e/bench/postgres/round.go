@@ -14,13 +14,13 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// patience bounds every wait for a host or the server.
+// waitTimeout limits every wait for a host or the server.
 const patience = 5 * time.Minute
 
-// clients is how many commit at a time.
+// numClients is the number of concurrent psql clients.
 const clients = 4
 
-// pair is two hosts with the server on one of them.
+// pair is a two-host lab that runs the PostgreSQL guest.
 type pair struct {
 	lab          *lab.Lab
 	level        string
@@ -61,14 +61,14 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair,
 	return p, warm(ctx, l)
 }
 
-// protect sets the guest's protection level, and waits until it is in force.
+// protect sets the guest's protection level and waits until the level is in effect.
 func (p *pair) protect(ctx context.Context, level string) error {
 	if _, err := p.owner.CLI(ctx, "vm", "set", lab.GuestName, "--protection", level); err != nil {
 		return err
 	}
 	p.level = level
 	for _, c := range p.clients {
-		if c.server = server; level == "restart" { // a server that boots does not know whom to reset
+		if c.server = server; level == "restart" { // a rebooted server cannot reset connections that it has forgotten
 			c.server += keepalives
 		}
 	}
@@ -85,7 +85,8 @@ func (p *pair) protected(ctx context.Context) error {
 	return err
 }
 
-// cut cuts the power under the clients' hands, and looks at what became of them.
+// measurePowerCut cuts the owner's power while the clients commit, and records the effect on their
+// connections, locks and commits.
 func (p *pair) cut(ctx context.Context) (s Sample, err error) {
 	if _, err := p.owner.WaitState(ctx, patience, lab.SyncedSince(time.Now())); err != nil {
 		return s, err
@@ -129,7 +130,7 @@ func (p *pair) cut(ctx context.Context) (s Sample, err error) {
 		if err := beside.judge(ctx, &s); err != nil {
 			return s, err
 		}
-	case "resume": // pgbench's connections break, so it is only the load
+	case "resume": // pgbench's connections break, so it only provides load
 		_ = beside.cmd.Wait()
 	}
 	if s.Locked, err = p.locked(ctx); err != nil {
@@ -145,7 +146,7 @@ func (p *pair) cut(ctx context.Context) (s Sample, err error) {
 	return s, nil
 }
 
-// busy says which client has not committed a few times yet.
+// checkClientsActive returns an error until every client has committed five times.
 func (p *pair) busy() (err error) {
 	for _, c := range p.clients {
 		c.note(func() {
@@ -163,8 +164,8 @@ func (p *pair) stop() {
 	}
 }
 
-// back is when the guest ran again: from its checkpoint, or when it had booted and the
-// server answered.
+// waitRecovered returns the time at which the guest resumed from its checkpoint or, at level
+// restart, at which the rebooted server first responded.
 func (p *pair) back(ctx context.Context, cut time.Time) (back time.Time, err error) {
 	if p.level == "restart" {
 		err := lab.Eventually(ctx, patience, func() error { _, err := query(ctx, p.lab, "select 1"); return err })
@@ -185,8 +186,8 @@ func (p *pair) back(ctx context.Context, cut time.Time) (back time.Time, err err
 	return back, err
 }
 
-// hang is how long after the guest ran again the clients have waited: for the end of
-// their connection, or for their next commit.
+// measureStalls records in s how long after the recovery the clients waited for either a connection
+// reset or their next commit.
 func (p *pair) hang(ctx context.Context, back time.Time, s *Sample) error {
 	return lab.Eventually(ctx, patience, func() error {
 		s.Ended, s.Hang, s.Commit = 0, 0, 0
@@ -206,7 +207,7 @@ func (p *pair) hang(ctx context.Context, back time.Time, s *Sample) error {
 	})
 }
 
-// locked counts the rows that somebody holds although all clients have ended.
+// countLockedRows counts the rows that are still locked after all clients have exited.
 func (p *pair) locked(ctx context.Context) (n int, err error) {
 	for _, c := range p.clients {
 		_, err := query(ctx, p.lab, fmt.Sprintf("set lock_timeout = '2s'; select * from account where client = %d for update", c.id))
@@ -220,7 +221,8 @@ func (p *pair) locked(ctx context.Context) (n int, err error) {
 	return n, nil
 }
 
-// lost compares what clients know to be committed with what the server has.
+// countLostCommits compares the commits acknowledged to the clients with the server's table,
+// records the result in s, and clears both for the next round.
 func (p *pair) lost(ctx context.Context, s *Sample) error {
 	out, err := query(ctx, p.lab, "select client, n from done")
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"vmctl/node/transport"
 )
 
-// The ways of replicating.
+// The replication methods, called arms as in an experiment. The values are stored in Sample.Arm.
 const (
 	armNone  = "not replicated"
 	armTwice = "written twice here"
@@ -26,27 +26,27 @@ const (
 	armOther = "ours, another build"
 )
 
-// diskSize is the size of the disk below the guest, in bytes.
+// diskSize returns the size in bytes of the disk for the block-layer measurement.
 func diskSize() int64 { return *size << 20 }
 
-// side is the peer's side of ours, and the program that plays both.
+// build is a build of this program together with its running secondary process.
 type side struct {
 	program string
 	peer    *child
 	addr    transport.Remote
 }
 
-// blocks is the rig below the guest.
+// blockRig is the rig that measures at the block layer, without a guest.
 type blocks struct {
 	dir      string
-	near     *daemon // QEMU's block layer, where the guest would be
-	far      *daemon // the storage daemon that QEMU's own mirror writes to
-	port     string  // where it listens
-	self     string  // this program
+	near     *daemon // stands in for the guest's QEMU
+	far      *daemon // target of QEMU's own mirror
+	port     string  // NBD port of the remote daemon
+	self     string  // path of this program
 	ours     map[string]*side
 	identity transport.Sealed
-	owner    *child  // of ours, or the one that only copies, while its turn lasts
-	load     *writer // connected while a turn lasts
+	owner    *child  // the primary or the proxy, while its arm is active
+	load     *writer // connected while an arm is active
 }
 
 func newBlocks(ctx context.Context, dir string) (_ rig, err error) {
@@ -94,7 +94,7 @@ func newBlocks(ctx context.Context, dir string) (_ rig, err error) {
 	return b, b.follow(ctx, armOther, *against, "peer/other")
 }
 
-// follow starts the peer's side of a way of ours.
+// startSecondary starts program as the secondary for one of vmctl's arms.
 func (b *blocks) follow(ctx context.Context, arm, program, replica string) (err error) {
 	s := &side{program: program, addr: transport.Remote{Name: b.identity.Node}}
 	s.peer, err = startChild(ctx, program, rolePeer, peerOrders{Replica: b.path(replica), Size: diskSize(), Identity: b.identity, Profile: *profile}, &s.addr.Addr)
@@ -106,7 +106,8 @@ func (b *blocks) follow(ctx context.Context, arm, program, replica string) (err 
 
 func (b *blocks) path(name string) string { return filepath.Join(b.dir, name) }
 
-// fillEqual makes files of a size with one content, none of it zero.
+// writeIdenticalFiles creates files of the given size with identical pseudo-random content, so that
+// no block is zero.
 func fillEqual(size int64, paths ...string) error {
 	random := rand.NewChaCha8([32]byte{1})
 	chunk := make([]byte, 1<<20)
@@ -160,7 +161,7 @@ func (b *blocks) start(ctx context.Context, arm string) (err error) {
 	if err != nil {
 		return err
 	}
-	if b.ours[arm] == nil { // there our mirror has begun to serve
+	if b.ours[arm] == nil { // in vmctl's arms, the mirror has already started the NBD server
 		if err := near.serve(ctx, object{"type": "unix", "data": object{"path": socket}}); err != nil {
 			return err
 		}
@@ -178,8 +179,8 @@ func (b *blocks) start(ctx context.Context, arm string) (err error) {
 	return err
 }
 
-// freePort is a port of the loopback that nobody has: QEMU does not tell which
-// one it chose.
+// freePort returns an unused loopback port. QEMU cannot pick one itself, because it does not report
+// which port it chose.
 func freePort() (string, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -224,7 +225,7 @@ func (b *blocks) stop(ctx context.Context, arm string) error {
 }
 
 func (b *blocks) close() (err error) {
-	if b.owner != nil { // its turn did not begin
+	if b.owner != nil { // left over from an arm that failed to start
 		err = b.owner.stop()
 	}
 	for _, d := range []*daemon{b.near, b.far} {

@@ -7,12 +7,13 @@ import (
 	"net"
 )
 
-// copierOrders say between what the copier stands: a unix socket and an address.
+// proxyConfig holds the Unix socket that the proxy listens on and the TCP address that it forwards
+// to.
 type copierOrders struct{ From, To string }
 
-// copier stands where our owner's side does, between QEMU and the other side, and
-// does nothing but pass bytes on: no encryption, no order of its own, no deadline. What
-// it costs is what a process there costs.
+// runProxy forwards bytes between QEMU and the mirror target, in the position that vmctl's primary
+// occupies. It adds no encryption, ordering or deadlines, so it shows the baseline cost of an extra
+// process in the data path.
 func copier(ctx context.Context) error {
 	var orders copierOrders
 	ctx, err := takeOrders(ctx, &orders)
@@ -39,19 +40,19 @@ func copier(ctx context.Context) error {
 		return err
 	}
 	defer far.Close()
-	defer context.AfterFunc(ctx, func() { near.Close(); far.Close() })() // it is told to end before QEMU is
+	defer context.AfterFunc(ctx, func() { near.Close(); far.Close() })() // the proxy is stopped before QEMU
 	passed := make(chan error, 2)
 	for _, way := range [][2]net.Conn{{near, far}, {far, near}} {
 		go func() { passed <- pass(way[0], way[1]) }()
 	}
-	err = <-passed // QEMU ends both
+	err = <-passed // QEMU ends both directions
 	if ctx.Err() != nil {
 		return ignoreClosed(<-passed)
 	}
 	return errors.Join(err, near.Close(), far.Close(), ignoreClosed(<-passed))
 }
 
-// pass copies in our own memory; io.Copy would have the kernel splice.
+// forward copies through a user-space buffer, because io.Copy would use splice.
 func pass(from, to net.Conn) error {
 	buf := make([]byte, 256<<10)
 	for {

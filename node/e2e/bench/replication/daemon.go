@@ -16,12 +16,12 @@ import (
 
 type object = map[string]any
 
-// daemon is a QEMU storage daemon with one disk, as the command line of a guest
-// makes it: top0 for the device, d0 with the content.
+// daemon is a qemu-storage-daemon with one disk. Its block graph matches that of a guest: the
+// device would attach to top0, and d0 holds the content.
 type daemon struct {
 	cmd     *exec.Cmd
 	monitor *qmp.Client
-	second  string // socket of a monitor for somebody else
+	second  string // second QMP socket, for the primary process
 }
 
 func startDaemon(ctx context.Context, dir, image string) (_ *daemon, err error) {
@@ -55,18 +55,18 @@ func (d *daemon) close() error {
 		_ = d.monitor.Close()
 	}
 	err := d.cmd.Process.Kill()
-	_ = d.cmd.Wait() // it was killed
+	_ = d.cmd.Wait() // reports the kill
 	return err
 }
 
-// block changes the block graph of a QEMU through its monitor.
+// blockGraph modifies a QEMU's block graph over QMP.
 type block struct{ qmp.Executor }
 
 func (b block) do(ctx context.Context, command string, args object) error {
 	return b.Execute(ctx, command, args, nil)
 }
 
-// export exports a node to whoever connects to the socket.
+// serve starts the NBD server on addr.
 func (b block) serve(ctx context.Context, addr object) error {
 	return b.do(ctx, "nbd-server-start", object{"addr": addr})
 }
@@ -75,8 +75,8 @@ func (b block) export(ctx context.Context, node, name string) error {
 	return b.do(ctx, "block-export-add", object{"type": "nbd", "id": name, "node-name": node, "name": name, "writable": true})
 }
 
-// mirror has QEMU itself write each block of the disk i to a target too, before
-// the write is done. What was there before is not copied.
+// mirror starts a write-blocking mirror job from disk i to target, so that a write completes only
+// after it has reached the target. Existing data is not copied.
 func (b block) mirror(ctx context.Context, i int, target object) error {
 	target["node-name"] = mirrorTarget(i)
 	if err := b.do(ctx, "blockdev-add", target); err != nil {
@@ -89,7 +89,7 @@ func (b block) mirror(ctx context.Context, i int, target object) error {
 func mirrorJob(i int) string    { return fmt.Sprintf("bench%d", i) }
 func mirrorTarget(i int) string { return fmt.Sprintf("target%d", i) }
 
-// endMirror takes it down.
+// stopMirror cancels the mirror job of disk i and removes its target node.
 func (b block) endMirror(ctx context.Context, i int) error {
 	if err := b.do(ctx, "block-job-cancel", object{"device": mirrorJob(i), "force": true}); err != nil {
 		return err
@@ -109,7 +109,7 @@ func (b block) endMirror(ctx context.Context, i int) error {
 	return errors.Join(err, b.do(ctx, "blockdev-del", object{"node-name": mirrorTarget(i)}))
 }
 
-// filter is the node that a mirror has put on top of others.
+// mirrorFilter returns the name of the filter node that a mirror job has inserted above its source.
 func (b block) filter(ctx context.Context) (string, error) {
 	var nodes []struct {
 		Name   string `json:"node-name"`

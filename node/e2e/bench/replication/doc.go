@@ -1,8 +1,8 @@
-// Command replication measures what replicating a disk costs its writer: not
-// replicated, mirrored by QEMU alone, and by us, in turns on one machine. It
-// writes bench/replication.md. It is `make bench-replication`.
+// Command replication measures the write overhead of disk replication. It alternates on one machine
+// between an unreplicated disk, QEMU's own mirror job and vmctl's replicator, and writes
+// bench/replication.md. Run it with `make bench-replication`.
 //
-// It does so twice: in a real guest, and below one, where the processor of an
-// emulated guest hides nothing. Below, QEMU's block layer runs in its storage
-// daemon, and an NBD client writes where a guest's device would.
+// It measures at two levels: inside a real guest, and at the block layer, where a slow emulated CPU
+// cannot mask the overhead. For the latter, QEMU's block layer runs in qemu-storage-daemon and an
+// NBD client takes the place of the guest's disk device.
 package main

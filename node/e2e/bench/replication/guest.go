@@ -14,23 +14,23 @@ import (
 	"vmctl/node/e2e/bench/burdened"
 )
 
-// More ways of replicating, in a guest.
+// Additional arms for the measurement inside a guest.
 const (
 	armRestart = "ours, restart"
 	armResume  = "ours, resume"
 )
 
-// database is not a load of single writes: see the guest's program.
+// sqliteLoad runs SQLite transactions instead of single writes; see packaging/testguest/burden.
 var database = load{name: "sqlite transactions"}
 
-// secondSize is the size of the second disk, in bytes.
+// secondDiskSize is the size of the guest's second disk in bytes.
 const secondSize = 64 << 20
 
-// farPort is where QEMU's own mirror finds the storage daemon on host b.
+// remotePort is the NBD port of the storage daemon on host b, the target of QEMU's own mirror.
 const farPort = "10809"
 
-// inGuest is the rig in a real guest: the product in a lab. The guest has two
-// disks, the second one for single writes.
+// guestRig is the rig that measures inside a guest that vmctl runs in a lab. The guest has two
+// disks; the single-write loads use the second.
 type inGuest struct {
 	*burdened.Guest
 	far *exec.Cmd
@@ -45,7 +45,7 @@ func newInGuest(ctx context.Context, work string) (_ rig, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Setenv("TMPDIR", *dir); err != nil { // where labs are
+	if err := os.Setenv("TMPDIR", *dir); err != nil { // labs are created under TMPDIR
 		return nil, err
 	}
 	second := filepath.Join(work, "second")
@@ -66,7 +66,7 @@ func newInGuest(ctx context.Context, work string) (_ rig, err error) {
 			"--blockdev", fmt.Sprintf("driver=raw,node-name=d%d,file=f%d,discard=unmap,detect-zeroes=unmap", i, i),
 			"--export", fmt.Sprintf("type=nbd,id=e%d,node-name=d%d,name=d%d,writable=on", i, i, i))
 	}
-	g.far = exec.Command("ip", args...) // the lab ends it, if nobody else does
+	g.far = exec.Command("ip", args...) // killed with the lab at the latest
 	g.far.Stderr = os.Stderr
 	if err := g.far.Start(); err != nil {
 		return nil, errors.Join(err, g.close())
@@ -97,7 +97,8 @@ func (g *inGuest) start(ctx context.Context, arm string) error {
 	return nil
 }
 
-// stop leaves ours on: the next turn changes it.
+// stop removes QEMU's own mirrors. It leaves vmctl's protection on, because the next start sets the
+// level anyway.
 func (g *inGuest) stop(ctx context.Context, arm string) error {
 	if arm != armStock {
 		return nil
@@ -125,7 +126,7 @@ func (g *inGuest) close() error {
 	var err error
 	if g.far.Process != nil {
 		err = g.far.Process.Kill()
-		_ = g.far.Wait() // it was killed
+		_ = g.far.Wait() // reports the kill
 	}
 	return errors.Join(err, g.Guest.Close())
 }

@@ -12,19 +12,19 @@ import (
 	"time"
 )
 
-// benchVariable makes this test's program the bench.
+// benchVariable is the environment variable that makes the test binary run as the benchmark.
 const benchVariable = "VMCTL_BENCH_ITSELF"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(benchVariable) != "" { // its children, too, which have a role
+	if os.Getenv(benchVariable) != "" { // also set in the benchmark's children
 		main()
 		return
 	}
 	os.Exit(m.Run())
 }
 
-// TestInterrupted: the bench ends soon, with all that it started, when it alone is
-// told to, whatever it does at that moment.
+// TestInterrupted proves that a signal sent only to the benchmark process stops it promptly during
+// any arm, and leaves no child processes or files behind.
 func TestInterrupted(t *testing.T) {
 	for i, when := range []string{"", armNone, armTwice, armStock, armCopy, armOurs} {
 		dir := t.TempDir()
@@ -39,7 +39,8 @@ func TestInterrupted(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		// With the first load of a way done it is at the next; with none, it begins.
+		// Signal once the arm has finished its first load, so that it is running the next. If when
+		// is empty, signal during startup.
 		lines := bufio.NewScanner(out)
 		for when != "" && lines.Scan() && !strings.Contains(lines.Text(), ", "+when+", ") {
 		}
@@ -58,7 +59,7 @@ func TestInterrupted(t *testing.T) {
 		if err == nil {
 			t.Errorf("in %q: it says that it is done", when)
 		}
-		if when != "" && strings.Contains(said.String(), "killed") { // before its first turn there is no better way
+		if when != "" && strings.Contains(said.String(), "killed") { // during startup, children are killed by design
 			t.Errorf("in %q: a child did not end by itself:\n%s", when, &said)
 		}
 		if left := withVariable(t, benchVariable+"="+dir); len(left) > 0 {
@@ -70,7 +71,7 @@ func TestInterrupted(t *testing.T) {
 	}
 }
 
-// withVariable lists the processes that were started with a variable.
+// processesWithEnv lists the processes whose environment contains the given NAME=value entry.
 func withVariable(t *testing.T, variable string) (list []string) {
 	t.Helper()
 	paths, err := filepath.Glob("/proc/[0-9]*/environ")

@@ -11,15 +11,15 @@ import (
 	"time"
 )
 
-// load is one way of writing.
+// load is a write pattern.
 type load struct {
 	name   string
-	size   int // bytes of a write
-	depth  int // writes under way at once
+	size   int // bytes per write
+	depth  int // queue depth
 	random bool
 }
 
-// Loads of both parts.
+// The write patterns that are measured.
 var (
 	random1    = load{"4 KiB random, depth 1", 4 << 10, 1, true}
 	random16   = load{"4 KiB random, depth 16", 4 << 10, 16, true}
@@ -27,13 +27,13 @@ var (
 	deep       = load{"1 MiB sequential, depth 4", 1 << 20, 4, false}
 )
 
-// writer is an NBD client that writes. The product's own only reads.
+// writer is a minimal NBD client for writing. The product's NBD client can only read.
 type writer struct {
 	conn net.Conn
 	size int64
 }
 
-// dialWriter enters transmission on an export by the old, short handshake.
+// dialWriter connects to an export using the simple NBD_OPT_EXPORT_NAME handshake.
 func dialWriter(socket, export string) (_ *writer, err error) {
 	w := &writer{}
 	if w.conn, err = net.Dial("unix", socket); err != nil {
@@ -63,8 +63,8 @@ func dialWriter(socket, export string) (_ *writer, err error) {
 
 func (w *writer) close() error { return w.conn.Close() }
 
-// write writes for so long with l.depth requests under way, and says how long
-// each took.
+// write keeps l.depth write requests in flight for the given duration and returns their latency
+// statistics.
 func (w *writer) write(ctx context.Context, l load, turn time.Duration) (result, error) {
 	stop := context.AfterFunc(ctx, func() { w.conn.Close() })
 	defer stop()

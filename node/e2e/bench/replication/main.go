@@ -47,8 +47,8 @@ func measureAll(ctx context.Context) error {
 	return samples.Measure(*out, *more, func(raw string) error { return measure(ctx, raw) }, report)
 }
 
-// measure makes rounds until there are enough samples or the time is over. In
-// each, everyone has a turn, so that a busy minute of the machine hits all.
+// measure runs rounds until there are enough samples or the time budget is spent. Every arm runs in
+// each round, so that background load on the machine affects all arms.
 func measure(ctx context.Context, raw string) (err error) {
 	work, err := os.MkdirTemp(*dir, "bench-replication-")
 	if err != nil {
@@ -70,15 +70,16 @@ func measure(ctx context.Context, raw string) (err error) {
 	return nil
 }
 
-// rig is a place where loads are run while a way of replicating is on.
+// rig is a test setup that runs loads under different replication methods (arms).
 type rig interface {
 	arms() []string
 	loads() []load
-	// start turns a way of replicating on, stop off again.
+	// start enables an arm, and stop disables it.
 	start(ctx context.Context, arm string) error
 	stop(ctx context.Context, arm string) error
 	run(ctx context.Context, l load, turn time.Duration) (result, error)
-	// processes are those whose processor time counts; none: it is not known.
+	// processes returns the processes whose CPU time is measured, or nil if the rig does not
+	// measure CPU time.
 	processes() []process
 	close() error
 }
@@ -105,7 +106,7 @@ func measurePart(ctx context.Context, raw, name string, began time.Time, open fu
 	for ; round < *rounds && time.Since(began) < *budget; round++ {
 		arms := matching(r.arms(), *ways, func(arm string) string { return arm })
 		for i := range arms {
-			arm := arms[(i+round)%len(arms)] // nobody is always first
+			arm := arms[(i+round)%len(arms)] // rotate the order to avoid bias
 			if err := measureArm(ctx, r, raw, Sample{Run: began.UTC().Format(time.RFC3339), Part: name, Round: round, Arm: arm}); err != nil {
 				return fmt.Errorf("%s: %w", arm, err)
 			}
@@ -114,20 +115,20 @@ func measurePart(ctx context.Context, raw, name string, began time.Time, open fu
 	return nil
 }
 
-// matching are those whose name matches.
+// matching returns the elements of all whose name matches the regular expression pattern.
 func matching[T any](all []T, pattern string, name func(T) string) []T {
 	wanted := regexp.MustCompile(pattern)
 	return slices.DeleteFunc(slices.Clone(all), func(one T) bool { return !wanted.MatchString(name(one)) })
 }
 
-// undoBound is how long it may take to turn a way of replicating off.
+// stopTimeout limits the time to disable an arm.
 const undoBound = 30 * time.Second
 
 func measureArm(ctx context.Context, r rig, raw string, s Sample) (err error) {
 	if err := r.start(ctx, s.Arm); err != nil {
 		return err
 	}
-	defer func() { // also when it was interrupted
+	defer func() { // runs even after an interrupt
 		undo, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoBound)
 		defer cancel()
 		err = errors.Join(err, r.stop(undo, s.Arm))

@@ -18,13 +18,13 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// purpose is that of the connection between our two sides.
+// connPurpose is the transport purpose of the connection between primary and secondary.
 const purpose = "bench-disks"
 
-// interval is the time between two checkpoints, as a guest has it by default.
+// markerInterval is the time between markers. It equals a guest's default checkpoint interval.
 const interval = 500 * time.Millisecond
 
-// ownerOrders say what the owner's side has to do.
+// primaryConfig configures the primary process.
 type ownerOrders struct {
 	Monitor, Target, Export string
 	Size                    int64
@@ -33,7 +33,7 @@ type ownerOrders struct {
 	Profile                 string
 }
 
-// owner is what an agent does for the disk of a guest that it owns.
+// runPrimary replicates a disk in the same way as the agent that owns a guest.
 func owner(ctx context.Context) (err error) {
 	var orders ownerOrders
 	told, err := takeOrders(ctx, &orders)
@@ -98,11 +98,11 @@ func serveMirror(ctx, told context.Context, r *mirror.Replicator, mir *vm.Mirror
 	}
 	err = errors.Join(err, mir.Stop(ctx))
 	cancel()
-	<-parted // says that it was cancelled
+	<-parted // only reports the cancellation
 	return errors.Join(err, <-served)
 }
 
-// mark sets the markers of checkpoints until ctx ends.
+// sendMarkers inserts a checkpoint marker every markerInterval until ctx is cancelled.
 func mark(ctx context.Context, r *mirror.Replicator) error {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
@@ -118,7 +118,7 @@ func mark(ctx context.Context, r *mirror.Replicator) error {
 	}
 }
 
-// profileTo begins a CPU profile, if dir says where to.
+// startProfile starts a CPU profile in dir. It does nothing if dir is empty.
 func profileTo(dir, role string) (stop func() error, err error) {
 	if dir == "" {
 		return func() error { return nil }, nil

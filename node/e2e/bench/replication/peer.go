@@ -18,16 +18,16 @@ const (
 	diskName  = "d0"
 )
 
-// peerOrders say what the peer's side has to do.
+// secondaryConfig configures the secondary process.
 type peerOrders struct {
-	Replica  string // path
+	Replica  string // path of the replica image
 	Size     int64
 	Identity transport.Sealed
 	Profile  string
 }
 
-// follow is what an agent does for the disk of a guest that its peer owns: it
-// applies writes, keeps the undo log, and commits each marker.
+// runSecondary maintains a disk replica in the same way as the peer's agent: it applies writes,
+// keeps the undo log and commits each marker.
 func follow(ctx context.Context) (err error) {
 	var orders peerOrders
 	ctx, err = takeOrders(ctx, &orders)
@@ -68,14 +68,15 @@ func follow(ctx context.Context) (err error) {
 	return errors.Join(server.Serve(ctx, listener), <-committing)
 }
 
-// commit does for each marker what a checkpoint's commit does with the disks.
+// commitMarkers does the disk work of a checkpoint commit for each marker: it syncs the replica and
+// trims the undo log.
 func commit(ctx context.Context, receiver *mirror.Receiver, disk *undo.Disk) error {
 	for newest := uint64(0); ; {
 		err := receiver.WaitMark(ctx, newest+1)
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case errors.Is(err, mirror.ErrLinkLost): // between two turns
+		case errors.Is(err, mirror.ErrLinkLost): // no primary runs between arms
 			time.Sleep(20 * time.Millisecond)
 			continue
 		case err != nil:

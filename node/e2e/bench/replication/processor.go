@@ -8,13 +8,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process is one whose processor time a load costs.
+// process identifies a process whose CPU time is charged to a load.
 type process struct {
 	name string
 	pid  int
 }
 
-// processor is the processor time that processes have had so far.
+// cpuUsage is a reading of the cumulative CPU time of several processes.
 type processor struct {
 	of   []process
 	used []time.Duration
@@ -32,10 +32,10 @@ func processorOf(all []process) (processor, error) {
 	return p, nil
 }
 
-// clockOf is a process's clock of processor time, as clock_getcpuclockid makes it.
+// cpuClockID returns the ID of a process's CPU-time clock, like clock_getcpuclockid.
 func clockOf(pid int) int32 { return int32(^pid<<3 | 2) }
 
-// since is how much each had since before.
+// since returns the CPU time used since before, per process and in total.
 func (p processor) since(before processor) (parts []time.Duration, all time.Duration) {
 	for i, used := range p.used {
 		parts = append(parts, used-before.used[i])
@@ -44,7 +44,7 @@ func (p processor) since(before processor) (parts []time.Duration, all time.Dura
 	return parts, all
 }
 
-// text tells the parts, for one of so many operations.
+// format lists each process's CPU time in microseconds per operation.
 func (p processor) text(parts []time.Duration, ops int) string {
 	var words []string
 	for i, part := range parts {

@@ -8,7 +8,7 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// report is the page with everything that the samples say.
+// report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	var page strings.Builder
 	page.WriteString(head)
@@ -35,8 +35,7 @@ func report(all []Sample) string {
 	return page.String()
 }
 
-// row is one load with one way of replicating; what it is compared with is of
-// the same round.
+// row renders the table row for one load and arm. Ratios compare samples from the same round.
 func row(list []Sample, l load, arm string) string {
 	mine := only(list, func(s Sample) bool { return s.Load == l.name && s.Arm == arm })
 	if len(mine) == 0 {
@@ -52,7 +51,7 @@ func row(list []Sample, l load, arm string) string {
 		processorOfOne(mine), longer(list, l, arm, armNone), longer(list, l, arm, armStock))
 }
 
-// processorOfOne is the processor time of one operation, as far as samples have it.
+// cpuPerOp formats the median CPU time per operation, or returns "-" if no sample has one.
 func processorOfOne(mine []Sample) string {
 	known := only(mine, func(s Sample) bool { return s.CPU > 0 })
 	if len(known) == 0 {
@@ -61,8 +60,8 @@ func processorOfOne(mine []Sample) string {
 	return fmt.Sprintf("%.0f", medianOf(known, func(r result) float64 { return r.CPU }))
 }
 
-// longer is how many times as long a write takes as it does another way: the
-// median over the rounds.
+// slowdown returns the median, over all rounds, of how many times longer a write takes with arm
+// than with baseline.
 func longer(list []Sample, l load, arm, than string) float64 {
 	rates := map[string]map[string]float64{} // by round and arm
 	for _, s := range list {
@@ -92,10 +91,11 @@ func medianOf(list []Sample, value func(result) float64) float64 {
 	return samples.Median(samples.Of(list, func(Sample) bool { return true }, func(s Sample) float64 { return value(s.result) }))
 }
 
-// bound is how much longer than two writes a large replicated one may take.
+// maxLargeWriteSlowdown is the goal for a large replicated write, as a multiple of the time for two
+// local writes.
 const bound = 1.3
 
-// goals says which are met.
+// goals renders the table of performance goals and whether each is met.
 func goals(all []Sample) string {
 	list := only(all, func(s Sample) bool { return s.Part == partBlocks })
 	if len(list) == 0 {

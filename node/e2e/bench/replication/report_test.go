@@ -9,10 +9,11 @@ import (
 	"vmctl/ha/golden"
 )
 
-// turns are three rounds; times are how long a write takes, by arm.
+// testSamples returns three rounds of samples in which vmctl's writes take vmctlSlowdown times as
+// long as unreplicated writes.
 func turns(ours float64) (list []Sample) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	for round, slow := range []float64{1, 3, 2} { // the machine is not always as fast
+	for round, slow := range []float64{1, 3, 2} { // the machine's speed varies by round
 		for _, p := range []struct {
 			name  string
 			arms  []string
@@ -34,7 +35,7 @@ func TestReport(t *testing.T) {
 	golden.Compare(t, "report.golden", report(turns(2.5)))
 }
 
-// A goal that is missed is called so.
+// TestGoals proves that the report flags missed goals.
 func TestGoals(t *testing.T) {
 	for ours, missed := range map[float64]int{2.5: 0, 3: 4, 5: 6} {
 		if got := strings.Count(goals(turns(ours)), "missed"); got != missed {

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// Our two sides run in processes of their own, as agents do: this program again
-// (or another build of it), in a role.
+// The primary and the secondary run in separate processes, as agents do. Each process is this
+// program, or another build of it, with its role set in the environment.
 const (
 	roleVariable = "VMCTL_BENCH_ROLE"
 	roleOwner    = "owner"
@@ -22,17 +22,17 @@ const (
 	roleCopier   = "copier"
 )
 
-// child is this program in a role. It works until its standard input ends.
+// child is a child process in one of the roles. It runs until its standard input is closed.
 type child struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser
 }
 
-// childBound is how long a child may take to end when it is told to.
+// childExitTimeout limits how long a child may take to exit after its input is closed.
 const childBound = 10 * time.Second
 
-// startChild starts one with its orders, and waits for its first word, or for the
-// end of ctx, which ends it.
+// startChild starts a child, sends it config, and decodes the child's ready message into ready. If
+// ctx is cancelled before that message arrives, the child is killed.
 func startChild(ctx context.Context, program, role string, orders, word any) (_ *child, err error) {
 	c := &child{cmd: exec.Command(program)}
 	c.cmd.Env = append(os.Environ(), roleVariable+"="+role)
@@ -61,14 +61,15 @@ func startChild(ctx context.Context, program, role string, orders, word any) (_ 
 	return c, nil
 }
 
-// stop tells the child to end and waits for that; one that does not is killed, which
-// is an error.
+// stop closes the child's input and waits for the child to exit. After childExitTimeout it kills
+// the child and returns an error.
 func (c *child) stop() error {
 	defer time.AfterFunc(childBound, func() { _ = c.cmd.Process.Kill() }).Stop()
 	return errors.Join(c.in.Close(), c.cmd.Wait())
 }
 
-// takeOrders reads what startChild has sent; ctx ends with the input.
+// readConfig decodes the configuration that startChild sent. The returned context is cancelled when
+// standard input is closed.
 func takeOrders(ctx context.Context, orders any) (context.Context, error) {
 	in := bufio.NewReader(os.Stdin)
 	line, err := in.ReadBytes('\n')
@@ -76,12 +77,12 @@ func takeOrders(ctx context.Context, orders any) (context.Context, error) {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	go func() { // ends with the process at the latest
+	go func() { // exits with the process at the latest
 		_, _ = io.Copy(io.Discard, in)
 		cancel()
 	}()
 	return ctx, json.Unmarshal(line, orders)
 }
 
-// say is the word that startChild waits for.
+// reportReady sends the ready message that startChild waits for.
 func say(word any) error { return json.NewEncoder(os.Stdout).Encode(word) }

@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// Parts of the bench.
+// Values of Sample.Part: the block-layer and the in-guest measurement.
 const (
 	partBlocks = "blocks"
 	partGuest  = "guest"
 )
 
-// Sample is one load while one way of replicating was on.
+// Sample is the result of running one load under one arm.
 type Sample struct {
-	Run   string    `json:"run"` // the invocation that made it
+	Run   string    `json:"run"` // start time of the benchmark invocation
 	Round int       `json:"round"`
 	Time  time.Time `json:"time"`
 	Part  string    `json:"part"`
@@ -22,19 +22,19 @@ type Sample struct {
 	result
 }
 
-// result is what a load has done.
+// result holds the statistics of one run of a load.
 type result struct {
 	Ops     int     `json:"ops"`
-	Seconds float64 `json:"seconds"` // by the clock outside
-	Median  float64 `json:"median"`  // of one operation, microseconds
+	Seconds float64 `json:"seconds"` // duration by the host's clock
+	Median  float64 `json:"median"`  // latency, microseconds
 	P99     float64 `json:"p99"`
-	CPU     float64 `json:"cpu,omitempty"` // processor time of one operation in all processes, microseconds
+	CPU     float64 `json:"cpu,omitempty"` // CPU time per operation in all processes, microseconds
 }
 
-// rate is operations a second.
+// rate returns the operations per second.
 func (r result) rate() float64 { return float64(r.Ops) / r.Seconds }
 
-// resultOf makes one of how long each operation took.
+// resultOf computes a result from the operations' latencies and the total duration. It sorts took.
 func resultOf(took []time.Duration, all time.Duration) result {
 	r := result{Ops: len(took), Seconds: all.Seconds()}
 	if len(took) > 0 {

@@ -2,7 +2,7 @@ package main
 
 var (
 	blockLoads = []load{random1, random16, sequential, deep}
-	blockArms  = []string{armNone, armTwice, armStock, armCopy, armOurs} // and armOther, if there is one
+	blockArms  = []string{armNone, armTwice, armStock, armCopy, armOurs} // plus armOtherBuild with -against
 	guestLoads = []load{random1, random16, sequential, database}
 	guestArms  = []string{armNone, armStock, armRestart, armResume}
 )

@@ -24,7 +24,7 @@ var (
 
 const release, current = "release", "current"
 
-// Sample is one event.
+// Sample is the measurement of the resync after one event.
 type Sample struct {
 	Version, Event string
 	GiB            int

@@ -16,18 +16,18 @@ import (
 const (
 	guest   = "db"
 	written = 64 << 20
-	// settle lets the guest write, and lets the previous event end.
+	// settleTime lets the guest write and the effects of the previous event subside.
 	settle = 8 * time.Second
 )
 
-// pair is a lab with the guest.
+// pair is a two-host lab that runs the guest.
 type pair struct {
 	*lab.Lab
 	owner, peer *lab.Host
 	vm          api.VM
 }
 
-// event interrupts replication, and returns when both agents run.
+// event is an interruption of replication. inject returns once both agents are running again.
 type event struct {
 	name   string
 	inject func(context.Context, *pair) error
@@ -42,7 +42,7 @@ func command(args ...string) func(context.Context, *pair) error {
 	return func(ctx context.Context, p *pair) error { return vmctl(ctx, p.owner, args...) }
 }
 
-// events has the unclean ones last, because a verification follows each of them.
+// events lists the unclean shutdowns last, because each of them triggers a verification.
 var events = []event{
 	{"stop and start", func(ctx context.Context, p *pair) error {
 		return errors.Join(p.stop(ctx), vmctl(ctx, p.owner, "vm", "start", guest))
@@ -110,7 +110,8 @@ func (p *pair) create(ctx context.Context, size int64) error {
 	return errors.Join(os.Remove(image), vmctl(ctx, p.A, "vm", "start", guest), p.await(ctx, lab.Synced))
 }
 
-// await waits until the host that runs the guest shows it in some state.
+// await waits until a host runs the guest and test accepts the guest's state. It updates p.owner,
+// p.peer and p.vm.
 func (p *pair) await(ctx context.Context, test func(api.VM) error) error {
 	return lab.Eventually(ctx, 20*time.Minute, func() error {
 		for _, hosts := range [][2]*lab.Host{{p.A, p.B}, {p.B, p.A}} {
@@ -123,7 +124,7 @@ func (p *pair) await(ctx context.Context, test func(api.VM) error) error {
 	})
 }
 
-// lastResync returns the time of the owner's newest event replica-synced.
+// lastResync returns the time of the owner's most recent replica-synced event.
 func (p *pair) lastResync(ctx context.Context) (at time.Time, err error) {
 	err = p.owner.API().Events(ctx, api.EventFilter{}, func(e api.Event) error {
 		if e.Kind == "replica-synced" {
@@ -150,7 +151,8 @@ func (p *pair) measure(ctx context.Context, e event, sample *Sample) error {
 		return err
 	}
 	began := time.Now()
-	// The owner may show a complete replica until it notices the event. Some events cause no resync.
+	// The owner may report an in-sync replica until it notices the event. Some events cause no
+	// resync.
 	err = p.await(ctx, func(v api.VM) error {
 		at, err := p.lastResync(ctx)
 		if err == nil && at.Before(injected) && time.Since(began) < 5*time.Second {

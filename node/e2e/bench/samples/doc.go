@@ -1,3 +1,3 @@
-// Package samples keeps what benches measured, a JSON line each, so that a later
-// run can go on with them, and makes medians and a page of it.
+// Package samples stores benchmark results as JSON Lines, so that a later run can add to them. It
+// also computes quantiles and writes the benchmarks' reports.
 package samples

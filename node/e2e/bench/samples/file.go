@@ -8,7 +8,7 @@ import (
 	"os"
 )
 
-// Read reads what earlier invocations left; a file that is not there holds none.
+// Read returns the samples stored in a file. A missing file yields no samples and no error.
 func Read[T any](path string) (list []T, err error) {
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Quantile is the nearest rank; of an even number the median is the mean of the
-// two in the middle.
+// Quantile returns the nearest-rank q-quantile of list, or NaN if list is empty. The median of an
+// even number of values is the mean of the middle two.
 func Quantile(list []float64, q float64) float64 {
 	if len(list) == 0 {
 		return math.NaN()
@@ -19,10 +19,10 @@ func Quantile(list []float64, q float64) float64 {
 	return sorted[max(0, int(math.Ceil(q*float64(n)))-1)]
 }
 
-// Median is the quantile of a half.
+// Median returns Quantile(list, 0.5).
 func Median(list []float64) float64 { return Quantile(list, 0.5) }
 
-// Of are the values of those samples that are wanted.
+// Values returns value(sample) for every sample that match accepts.
 func Of[T any](list []T, wanted func(T) bool, value func(T) float64) (values []float64) {
 	for _, sample := range list {
 		if wanted(sample) {

@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// Main is the main function of a bench: it runs until it is done or interrupted,
-// and an error ends the process.
+// Main calls run with a context that SIGINT and SIGTERM cancel. If run fails, Main prints the error
+// and exits with status 1.
 func Main(name string, run func(context.Context) error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -21,12 +21,12 @@ func Main(name string, run func(context.Context) error) {
 	}
 }
 
-// dir has a file of samples for each page.
+// cacheDir holds one samples file per report.
 const dir = ".cache/bench"
 
-// Measure lets measure add samples to their file, which begins empty unless more
-// are wanted, prints the page that report makes of them and leaves it in out.md.
-// There is a page of what was measured before something failed.
+// Measure calls measure with the path of the samples file, which is first removed unless
+// keepExisting is set. It then renders all samples with report, prints the result and writes it to
+// out + ".md". If measure fails, the report is still written from any samples collected so far.
 func Measure[S any](out string, more bool, measure func(raw string) error, report func([]S) string) error {
 	raw := filepath.Join(dir, filepath.Base(out)+".jsonl")
 	if err := os.MkdirAll(dir, 0o755); err != nil {

@@ -36,7 +36,8 @@ type sample struct {
 	Took float64 `json:"took"`
 }
 
-// What one invocation wrote, the next goes on with.
+// TestSamplesPersist proves that appended samples are read back in order and that a torn line is an
+// error.
 func TestSamplesAreKept(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "samples")
 	if none, err := Read[sample](path); err != nil || len(none) != 0 {
@@ -64,8 +65,8 @@ func TestSamplesAreKept(t *testing.T) {
 	}
 }
 
-// TestMeasure: samples are begun anew or gone on with, and what was measured
-// before a failure has its page.
+// TestMeasure proves that Measure discards or keeps existing samples as requested, and still writes
+// a report after a failure.
 func TestMeasure(t *testing.T) {
 	t.Chdir(t.TempDir())
 	const out = "page"

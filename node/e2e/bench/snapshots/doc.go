@@ -1,3 +1,3 @@
-// Command snapshots measures what keeping a guest costs, and going back to it: vmctl's way
-// and QEMU's own, in turns.
+// Command snapshots measures the cost of taking and restoring a snapshot of a running guest. It
+// alternates between vmctl, QEMU's savevm and libvirt.
 package main

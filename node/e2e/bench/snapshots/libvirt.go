@@ -13,7 +13,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// domain is the bench's guest in libvirt's words, with its memory and its kernel's line to fill in.
+// domainXML is the libvirt definition of the guest. It is a format string that takes the memory in
+// MiB and the kernel command line.
 const domain = `<domain type='qemu' xmlns:qemu='http://libvirt.org/schemas/domain/qemu/1.0'>
   <name>shop</name>
   <memory unit='MiB'>%d</memory>
@@ -33,7 +34,8 @@ const domain = `<domain type='qemu' xmlns:qemu='http://libvirt.org/schemas/domai
   <qemu:commandline><qemu:arg value='-qmp'/><qemu:arg value='unix:/bench/qmp,server=on,wait=off'/></qemu:commandline>
 </domain>`
 
-// asRoot: in a container libvirt cannot give the guest to another user, nor label it.
+// runQEMUAsRoot reconfigures libvirt, which in a container can neither run QEMU as another user nor
+// apply security labels.
 const asRoot = `printf 'user = "root"\ngroup = "root"\nsecurity_driver = "none"\n' >/etc/libvirt/qemu.conf; systemctl restart libvirtd`
 
 func libvirtTree(ctx context.Context, cacheDir string) (string, error) {
@@ -41,7 +43,8 @@ func libvirtTree(ctx context.Context, cacheDir string) (string, error) {
 		"systemd", "systemd-sysv", "dbus", "iproute2", "qemu-system-x86", "qemu-utils", "seabios", "libvirt-daemon-system", "libvirt-clients")
 }
 
-// libvirtsTurn has a host with libvirt keep the same guest in both of its ways, and go back.
+// measureLibvirt runs the same guest under libvirt and measures both snapshot and revert, and save
+// and restore.
 func libvirtsTurn(ctx context.Context, tree string, files lab.GuestFiles, memory int, keep func(Sample) error) (err error) {
 	l, err := lab.New(ctx, "", func(string, ...any) {})
 	if err != nil {
@@ -49,7 +52,7 @@ func libvirtsTurn(ctx context.Context, tree string, files lab.GuestFiles, memory
 	}
 	g := &burdened.Guest{Lab: l}
 	defer func() { err = errors.Join(err, g.Close()) }()
-	dir := filepath.Join(l.Dir, "bench") // on the file system that vmctl's snapshots are on
+	dir := filepath.Join(l.Dir, "bench") // the same file system as vmctl's snapshots
 	host := &container.Host{Host: l.A, Tree: tree, Binds: []string{dir + ":/bench"}}
 	run := func(script string) error { _, err := host.Shell(ctx, "%s", script); return err }
 	if err := errors.Join(os.Mkdir(dir, 0o755), host.Boot(ctx)); err != nil {

@@ -28,7 +28,7 @@ var (
 	out    = flag.String("out", "bench/snapshots", "the page's file, without .md")
 )
 
-// memories of the guests, in MiB: half of it has data.
+// memorySizes lists the guests' RAM sizes in MiB. Each guest fills half of its RAM with data.
 var memories = []int{256, 1024}
 
 const patience = 2 * time.Minute
@@ -52,7 +52,7 @@ func run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	disk := filepath.Join(work, "disk.qcow2") // savevm needs one
+	disk := filepath.Join(work, "disk.qcow2") // savevm requires qcow2
 	if err := exec.CommandContext(ctx, "qemu-img", "convert", "-f", "raw", "-O", "qcow2", files.Disk, disk).Run(); err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func run(ctx context.Context) (err error) {
 	return samples.Measure(*out, *more, func(raw string) error {
 		began := time.Now()
 		for round := 0; round < *rounds && time.Since(began) < *budget; round++ {
-			for _, memory := range memories { // a guest that went back has raw disks, on which savevm cannot be
+			for _, memory := range memories { // boot a new guest each time: a restore leaves raw disks, which savevm rejects
 				if *only != 0 && memory != *only {
 					continue
 				}
@@ -96,11 +96,11 @@ func with(ctx context.Context, binary string, files lab.GuestFiles, memory int, 
 	return f(g)
 }
 
-// together is how many neighbouring pages the guest writes at a time: 256 KiB, as programs fill
-// buffers and a kernel its cache of files.
+// pagesPerRun is the number of contiguous pages that the guest writes at a time. Runs of 256 KiB
+// resemble how programs fill buffers and how a kernel fills its page cache.
 const together = 64
 
-// ready has the guest fill half of its memory, and talk.
+// prepareGuest makes the guest fill half of its memory and start sending datagrams.
 func ready(ctx context.Context, g *burdened.Guest, memory int) error {
 	if err := write(ctx, g, memory/2); err != nil {
 		return err
@@ -109,7 +109,7 @@ func ready(ctx context.Context, g *burdened.Guest, memory int) error {
 	return err
 }
 
-// write has the guest write to so much of its memory, in MiB.
+// dirtyMemory makes the guest write size MiB of memory.
 func write(ctx context.Context, g *burdened.Guest, size int) error {
 	words := url.Values{"rate": {strconv.Itoa(size << 20)}, "memory": {strconv.Itoa(size << 20)}, "together": {strconv.Itoa(together)}}
 	if _, err := g.Do(ctx, "/dirty", words); err != nil {
@@ -121,7 +121,8 @@ func write(ctx context.Context, g *burdened.Guest, size int) error {
 	return err
 }
 
-// turn takes snapshots by both, and goes back to one by both.
+// measureVmctlAndQEMU measures snapshot and restore, first with savevm and loadvm and then with
+// vmctl.
 func turn(ctx context.Context, g *burdened.Guest, memory int, keep func(Sample) error) error {
 	if err := ready(ctx, g, memory); err != nil {
 		return err
@@ -165,8 +166,8 @@ func turn(ctx context.Context, g *burdened.Guest, memory int, keep func(Sample) 
 	return errors.Join(keep(first), keep(second), keep(theirs))
 }
 
-// goBack notes how long after a command the guest says its first word, and has answered a question
-// that is asked then.
+// measureRestore runs command and records in s the time until the guest's first datagram, and until
+// its response to an HTTP request sent after that datagram.
 func goBack(ctx context.Context, g *burdened.Guest, s *Sample, command func() error) error {
 	began := time.Now()
 	word, err := g.FirstWord(ctx, g.A, patience, command)

@@ -8,19 +8,19 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is one snapshot. Times are milliseconds.
+// Sample is the measurement of one snapshot and its restore. Times are in milliseconds.
 type Sample struct {
 	Time    time.Time `json:"time"`
 	Way     string    `json:"way"`
-	Memory  int       `json:"memory"`  // of the guest, in MiB
-	Total   float64   `json:"total"`   // from the command to its end
-	Pause   float64   `json:"pause"`   // in which the guest stood still
-	Bytes   int64     `json:"bytes"`   // that were added to the disk
-	Word    float64   `json:"word"`    // from the command to go back to the guest's first word; 0: not done
-	Restore float64   `json:"restore"` // the same to its first answer
+	Memory  int       `json:"memory"`  // guest RAM, MiB
+	Total   float64   `json:"total"`   // duration of the snapshot command
+	Pause   float64   `json:"pause"`   // guest downtime
+	Bytes   int64     `json:"bytes"`   // disk space added
+	Word    float64   `json:"word"`    // from the restore command to the first datagram; 0 if not restored
+	Restore float64   `json:"restore"` // from the restore command to the first HTTP response
 }
 
-// Ways to keep a guest.
+// Snapshot methods, as stored in Sample.Way.
 const (
 	byUs     = "vmctl"
 	again    = "vmctl, 5 % changed since"
@@ -42,7 +42,7 @@ All on one machine with two processors, Linux guests (TCG, one CPU). Command: ` 
 |---|---|---|---|---|---|---|---|---|---|---|---|
 `
 
-// report is the page with everything that the samples say.
+// report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	var page strings.Builder
 	page.WriteString(head)

@@ -1,5 +1,5 @@
-// Command takeover measures how long a guest takes from the end of its lease to
-// its first sign of life on the other host: in a QEMU that waited there, and in
-// one that is started for it, in turns. It writes bench/takeover.md. It is
-// `make bench-takeover`.
+// Command takeover measures the part of a failover that follows lease expiry: the time until the
+// guest sends its first datagram from the other host. It alternates between a pre-started standby
+// QEMU and a QEMU started on demand, and writes bench/takeover.md. Run it with `make
+// bench-takeover`.
 package main

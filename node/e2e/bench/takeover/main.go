@@ -37,7 +37,7 @@ func run(ctx context.Context) error {
 	return samples.Measure(*out, *more, func(raw string) error { return measure(ctx, binary, files, raw) }, report)
 }
 
-// measure makes rounds until there are enough samples or the time is over.
+// measure runs rounds until there are enough samples or the time budget is spent.
 func measure(ctx context.Context, binary string, files lab.GuestFiles, raw string) (err error) {
 	began := time.Now()
 	done, err := samples.Read[Sample](raw)
@@ -49,7 +49,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 		round = done[n-1].Round + 1
 	}
 	if round >= *rounds {
-		return nil // only the page is made anew
+		return nil // only regenerate the report
 	}
 	p, err := newPair(ctx, binary, files)
 	if err != nil {
@@ -57,7 +57,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 	}
 	defer func() { err = errors.Join(err, p.lab.Close()) }()
 	for ; round < *rounds && time.Since(began) < *budget; round++ {
-		for _, standby := range []bool{round%2 == 0, round%2 != 0} { // nobody is always first
+		for _, standby := range []bool{round%2 == 0, round%2 != 0} { // alternate the order to avoid bias
 			s, err := p.cut(ctx, standby)
 			if err != nil {
 				return fmt.Errorf("round %d, standby %t: %w", round, standby, err)

@@ -15,14 +15,14 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// patience bounds every wait for a host to come back or a guest to be covered.
+// waitTimeout limits every wait for a host to boot or a guest to become protected.
 const patience = 2 * time.Minute
 
-// rate is how often in a second the guest gives a sign of life: its first one is
-// seen that much late, on average half of it.
+// datagramRate is the number of datagrams that the guest sends per second. The first one is seen up
+// to one period late, and half a period on average.
 const rate = 200
 
-// pair is two hosts with a guest protected by resume.
+// pair is a two-host lab that runs one guest with protection resume.
 type pair struct {
 	lab          *lab.Lab
 	vm           api.VM
@@ -51,8 +51,8 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair,
 	return p, err
 }
 
-// cut cuts the owner's power while the guest has a standby, or has none, and
-// brings it back.
+// measurePowerCut cuts the owner's power with or without a standby on the peer, measures the
+// failover, and powers the host on again.
 func (p *pair) cut(ctx context.Context, standby bool) (s Sample, err error) {
 	if err := p.prepare(ctx, standby); err != nil {
 		return s, err
@@ -94,8 +94,8 @@ func (p *pair) cut(ctx context.Context, standby bool) (s Sample, err error) {
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// prepare waits until the guest is covered, with a standby or without one: that
-// is the only difference.
+// prepare enables or disables the standby and waits until the replica is in sync and the setting is
+// in effect. Nothing else differs between the two cases.
 func (p *pair) prepare(ctx context.Context, standby bool) error {
 	wanted := map[bool]string{false: "off", true: "ready"}[standby]
 	if _, err := p.owner.CLI(ctx, "vm", "set", lab.GuestName, fmt.Sprintf("--standby=%t", standby)); err != nil {
@@ -122,11 +122,11 @@ func (p *pair) prepare(ctx context.Context, standby bool) error {
 	})
 }
 
-// loading finds how long loading took in an event's text.
+// loadTimePattern extracts the state load time from a guest-resumed event's message.
 var loading = regexp.MustCompile(`in (\d+) ms`)
 
-// resumed says when the other host had become the owner, for the lease had
-// ended, and when it let the guest run.
+// resumeTimes returns when the peer became the owner after lease expiry, and when it resumed the
+// guest. It fails if the peer's use of a standby does not match standby.
 func (p *pair) resumed(ctx context.Context, cut time.Time, standby bool) (decided, running time.Time, err error) {
 	err = p.other.API().Events(ctx, api.EventFilter{VM: lab.GuestName, Since: cut}, func(e api.Event) error {
 		match := loading.FindStringSubmatch(e.Message)

@@ -8,15 +8,15 @@ import (
 	"vmctl/node/e2e/bench/samples"
 )
 
-// Sample is one power cut. Times are milliseconds.
+// Sample is the result of one power cut. Times are in milliseconds.
 type Sample struct {
-	Run     string    `json:"run"` // the invocation that made it
+	Run     string    `json:"run"` // start time of the benchmark invocation
 	Round   int       `json:"round"`
 	Time    time.Time `json:"time"`
 	Standby bool      `json:"standby"`
-	Lease   float64   `json:"lease"`   // from the cut until the lease has ended and the vote is in
-	Running float64   `json:"running"` // from there until the guest was let run
-	Output  float64   `json:"output"`  // from there until its first datagram
+	Lease   float64   `json:"lease"`   // from the power cut until lease expiry and the witness's vote
+	Running float64   `json:"running"` // from then until the guest resumed
+	Output  float64   `json:"output"`  // from the same point until the guest's first datagram
 }
 
 const head = `# Takeover
@@ -30,7 +30,7 @@ machine with two processors, hosts as namespaces, a Linux guest (TCG, 128 MB, on
 |---|---|---|---|---|---|---|---|
 `
 
-// report is the page with everything that the samples say.
+// report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	var page strings.Builder
 	fmt.Fprintf(&page, head, rate)

@@ -1,8 +1,8 @@
-// Command witness measures what one witness costs that serves many pairs. It is
-// `make bench-witness`.
+// Command witness measures the resource use of one witness that serves many two-node clusters. Run
+// it with `make bench-witness`.
 //
-// The witness is the real program in a process of its own. The load is pairs of
-// real lease cores on real lease links with identities of their own; the two
-// nodes of a pair hear each other without a network, so that everything on the
-// loopback of this program's own network namespace is the witness's traffic.
+// The witness is the real program in a separate process. The load consists of pairs of real lease
+// cores, each with its own identity and a real lease link. The two nodes of a pair exchange
+// messages in memory, so all loopback traffic in this program's private network namespace belongs
+// to the witness.
 package main

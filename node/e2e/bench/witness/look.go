@@ -10,23 +10,23 @@ import (
 	"time"
 )
 
-// figures is what one measurement found.
+// result holds the outcome of one measurement.
 type figures struct {
 	pairs         int
 	span          time.Duration
 	before, after sight
-	sent          int // heartbeats
+	sent          int // number of heartbeats sent
 	took          []time.Duration
-	porter        int64 // bytes resident at most in the process for handshakes
+	porter        int64 // peak RSS of the TLS handshake helper, bytes
 }
 
-// sight is the witness at one instant.
+// usage is a reading of the witness's resource counters.
 type sight struct {
 	at              time.Time
 	rss, anon, file int64 // bytes
-	most            int64 // bytes resident, at most, since it was forgotten
+	most            int64 // peak RSS in bytes since resetPeakRSS
 	cpu             time.Duration
-	bytes, packets  int64 // on the loopback: both directions, once each
+	bytes, packets  int64 // loopback traffic in both directions, each packet counted once
 }
 
 func look(pid int) (s sight, err error) {
@@ -41,7 +41,7 @@ func look(pid int) (s sight, err error) {
 		return s, err
 	}
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	for _, ticks := range fields[11:13] { // utime and stime, in hundredths of a second
+	for _, ticks := range fields[11:13] { // utime and stime, in units of 10 ms
 		n, err := strconv.ParseInt(ticks, 10, 64)
 		if err != nil {
 			return s, err
@@ -55,7 +55,7 @@ func look(pid int) (s sight, err error) {
 	return s, err
 }
 
-// forgetMost has the kernel count a process's most resident memory anew.
+// resetPeakRSS resets a process's peak RSS (VmHWM).
 func forgetMost(pid int) error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0)
 }
@@ -74,8 +74,8 @@ func statusKB(pid int, key string) (int64, error) {
 	return 0, fmt.Errorf("process %d has no %s", pid, key)
 }
 
-// loopback reads a counter of this namespace's only interface: /proc/self/net
-// is of this process, where /sys may be of the namespace it was mounted in.
+// loopbackCounter reads a counter of the loopback, the only interface in this network namespace. It
+// uses /proc/self/net because /sys may show the namespace in which it was mounted.
 func loopback(counter string) (int64, error) {
 	data, err := os.ReadFile("/proc/self/net/dev")
 	if err != nil {
@@ -90,7 +90,7 @@ func loopback(counter string) (int64, error) {
 	return 0, fmt.Errorf("no loopback in /proc/self/net/dev")
 }
 
-// linked waits until the witness has that many links.
+// waitForLinks waits until the witness has at least the given number of connections.
 func linked(ctx context.Context, pid, links int) error {
 	const patience = 2 * time.Minute
 	for began := time.Now(); ; {
@@ -112,8 +112,8 @@ func linked(ctx context.Context, pid, links int) error {
 	}
 }
 
-// connections counts the TCP connections that a process holds: not its
-// listener, nor its line to the process for handshakes.
+// countConnections counts a process's established TCP connections. That excludes the witness's
+// listener and its socket to the handshake helper.
 func connections(pid int) (n int, err error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/tcp", pid))
 	if err != nil {
@@ -138,13 +138,13 @@ func connections(pid int) (n int, err error) {
 	return n, nil
 }
 
-// porters are the processes that the witness has for handshakes.
+// helperPIDs returns the PIDs of the witness's children, which are its TLS handshake helpers.
 func porters(pid int) (pids []int, err error) {
 	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
 	for _, path := range tasks {
 		data, err := os.ReadFile(path)
 		if err != nil {
-			continue // a thread that ended
+			continue // the thread has exited
 		}
 		for _, text := range strings.Fields(string(data)) {
 			child, err := strconv.Atoi(text)
@@ -157,7 +157,7 @@ func porters(pid int) (pids []int, err error) {
 	return pids, err
 }
 
-// porterMost is the most that the process for handshakes had resident.
+// helperPeakRSS returns the highest peak RSS of any running handshake helper, in bytes.
 func porterMost(pid int) (most int64, err error) {
 	pids, err := porters(pid)
 	for _, child := range pids {
@@ -170,8 +170,8 @@ func porterMost(pid int) (most int64, err error) {
 	return most, err
 }
 
-// alone waits until the witness is one process: that for handshakes would be
-// missing from the sums.
+// waitForHelperExit waits until the witness has no handshake helper, because a helper's resource
+// use would be missing from the results.
 func alone(ctx context.Context, pid int, patience time.Duration) error {
 	for began := time.Now(); ; {
 		pids, err := porters(pid)

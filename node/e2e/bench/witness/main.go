@@ -19,7 +19,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// inside, set, says that this process is in its own network namespace.
+// inNamespaceEnv is the environment variable that is set once this program runs in its private
+// network namespace.
 const inside = "VMCTL_BENCH_WITNESS"
 
 var (
@@ -45,7 +46,7 @@ func main() {
 	}
 }
 
-// enter runs this program again in a network namespace of its own.
+// reexecInNamespace builds vmctl if necessary and reruns this program in a new network namespace.
 func enter(ctx context.Context) error {
 	args := os.Args[1:]
 	if *binary == "" {

@@ -21,7 +21,7 @@ import (
 
 const (
 	listen = "127.0.0.1:7441"
-	settle = 15 * time.Second // after the last link was made
+	settle = 15 * time.Second // wait after the last link is established
 )
 
 func readToken(dir string) (transport.Token, error) {
@@ -32,11 +32,11 @@ func readToken(dir string) (transport.Token, error) {
 	return transport.ParseToken(strings.TrimSpace(string(data)), transport.WitnessToken)
 }
 
-// startWitness runs the program; stop ends it.
+// startWitness starts the witness and waits until it is ready. stop terminates the process.
 func startWitness(ctx context.Context, dir string) (pid int, stop func(), err error) {
 	cmd := exec.CommandContext(ctx, *binary, "witness", "run", "--state-dir", dir, "--listen", listen, "--name", "w")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	cmd.Env = append(os.Environ(), "GOMAXPROCS=1") // as its unit says
+	cmd.Env = append(os.Environ(), "GOMAXPROCS=1") // as in its systemd unit
 	log, err := cmd.StderrPipe()
 	if err != nil {
 		return 0, nil, err
@@ -60,7 +60,7 @@ func startWitness(ctx context.Context, dir string) (pid int, stop func(), err er
 	}, nil
 }
 
-// measure has one witness serve n pairs and watches it.
+// measure connects n pairs to a new witness and measures its resource use.
 func measure(ctx context.Context, n int) (f figures, err error) {
 	dir, err := os.MkdirTemp("", "bench-witness-")
 	if err != nil {
@@ -85,7 +85,7 @@ func measure(ctx context.Context, n int) (f figures, err error) {
 		if err := addPair(ctx, p, i < *cores, dir, &answers, &nodes); err != nil {
 			return f, err
 		}
-		if i%16 == 15 { // all come from one address, which may not take all the witness's doors
+		if i%16 == 15 { // pace the connections: the witness limits concurrent handshakes per address
 			if err := linked(ctx, pid, 2*i-4); err != nil {
 				return f, err
 			}
@@ -123,7 +123,7 @@ func measure(ctx context.Context, n int) (f figures, err error) {
 	return f, nil
 }
 
-// enrolPairs makes pairs that the witness knows.
+// enrolPairs creates n pairs of identities and enrols them with the witness.
 func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*transport.Identity, err error) {
 	for i := range n {
 		a, b, err := pair(fmt.Sprintf("shop%d", i))
@@ -155,7 +155,7 @@ func addPair(ctx context.Context, ids [2]*transport.Identity, real bool, dir str
 	a.peer, b.peer = b, a
 	owns := map[*node]int{a: (*guests + 1) / 2, b: *guests / 2}
 	for n, guests := range owns {
-		after := rand.N(ha.DefaultTiming().Lease / 3) // hosts are not in step
+		after := rand.N(ha.DefaultTiming().Lease / 3) // real hosts are not synchronized
 		nodes.Go(func() {
 			if real {
 				n.run(ctx, guests, after)

@@ -17,7 +17,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-// node is one host of a pair: a core and its link to the witness.
+// node simulates one host of a pair: a lease core and its link to the witness.
 type node struct {
 	self   ha.NodeID
 	core   *ha.Core
@@ -27,10 +27,10 @@ type node struct {
 	times  *times
 
 	mu   sync.Mutex
-	sent map[uint64]time.Time // heartbeats to the witness that wait for an answer
+	sent map[uint64]time.Time // send times of unacknowledged heartbeats, by sequence number
 }
 
-// pair makes a cluster of two nodes with their identities.
+// newIdentityPair creates the identities of a two-node cluster.
 func pair(name string) (a, b *transport.Identity, err error) {
 	if a, err = transport.Found(uuid.NewString(), name, name+"-host-a"); err != nil {
 		return nil, nil, err
@@ -56,7 +56,7 @@ func pair(name string) (a, b *transport.Identity, err error) {
 	return a, b, err
 }
 
-// newNode makes a node whose lease links lead to the witness only.
+// newNode creates a node whose only lease link is to the witness.
 func newNode(ctx context.Context, id, other *transport.Identity, to transport.Remote, times *times) (*node, error) {
 	n := &node{
 		self: ha.NodeID(id.Node), events: make(chan ha.Event, 1024), sent: map[uint64]time.Time{}, times: times,
@@ -89,7 +89,7 @@ func (n *node) tell(event ha.Event) {
 	}
 }
 
-// answered takes what the witness says.
+// onWitnessMessage records the latency of an acknowledgement and queues the message for the core.
 func (n *node) answered(m ha.Message) {
 	if ack, ok := m.(ha.Ack); ok {
 		n.mu.Lock()
@@ -102,7 +102,8 @@ func (n *node) answered(m ha.Message) {
 	n.tell(ha.Received{Message: m})
 }
 
-// run owns guests and steps the core until ctx ends.
+// run waits for delay, takes ownership of the given number of guests, and steps the core until ctx
+// is cancelled.
 func (n *node) run(ctx context.Context, guests int, after time.Duration) {
 	select {
 	case <-time.After(after):
@@ -127,7 +128,8 @@ func (n *node) run(ctx context.Context, guests int, after time.Duration) {
 	}
 }
 
-// step plays a guard that arms at once and a replication that is in sync.
+// step feeds an event to the core and performs the resulting actions. It simulates a guard that
+// arms immediately and a replica that is in sync.
 func (n *node) step(event ha.Event) {
 	for _, action := range n.core.Step(ha.Time(guard.Now()), event) {
 		switch a := action.(type) {
@@ -159,7 +161,8 @@ func (n *node) send(a ha.Send) {
 	n.links.Send(a.To, a.Message)
 }
 
-// enrol makes the witness serve a pair.
+// enrol enrols a cluster with the witness at addr, using the token in the witness's state directory
+// dir.
 func enrol(ctx context.Context, id *transport.Identity, addr, dir string) error {
 	token, err := readToken(dir)
 	if err == nil {

@@ -10,9 +10,9 @@ import (
 	"vmctl/ha"
 )
 
-// repeat plays a calm node without a core: it says to the witness what a core
-// says that has nothing new, as often as one. A thousand pairs of real cores
-// would take more of this machine than the witness does.
+// sendHeartbeats simulates a node in steady state without running a core: it sends the same
+// heartbeats at the same rate. A thousand pairs of real cores would load this machine more than the
+// witness does.
 func (n *node) repeat(ctx context.Context, to ha.NodeID, guests int, after time.Duration) {
 	hb := ha.Heartbeat{From: n.self, Boot: 1, Cluster: ha.Cluster{
 		Gen: 1, By: "a", Nodes: [2]ha.NodeID{n.self, n.peer.self}, Mode: ha.ModeWitness, Witness: to,
@@ -28,11 +28,11 @@ func (n *node) repeat(ctx context.Context, to ha.NodeID, guests int, after time.
 	defer next.Stop()
 	for {
 		select {
-		case <-n.events: // answers, links up and down: nothing follows
+		case <-n.events: // discard replies and link changes
 		case <-next.C:
 			hb.Seq++
 			n.send(ha.Send{To: to, Message: hb})
-			next.Reset(timing.Lease/3 + rand.N(timing.Tick)) // a core speaks at its next tick
+			next.Reset(timing.Lease/3 + rand.N(timing.Tick)) // a core sends on its next tick
 		case <-ctx.Done():
 			return
 		}

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// ethernet is what the loopback counts for a link-level header, which TCP/IP
-// does not have.
+// ethernetHeaderSize is the link-layer header that the loopback counts for each packet. It is
+// subtracted to obtain TCP/IP bytes.
 const ethernet = 14
 
 func (f figures) perPair() float64 {
@@ -23,7 +23,7 @@ func (f figures) row() string {
 		ms(percentile(f.took, 0.5)), ms(percentile(f.took, 0.99)), ms(percentile(f.took, 1)), f.sent-len(f.took), f.sent, mb(f.porter))
 }
 
-// String is the row for a terminal.
+// String returns the table row with a short header, for printing to a terminal.
 func (f figures) String() string {
 	return "| pairs | RSS | most | anon | file | % CPU | B/s/pair | pkt/s/pair | hb/s/pair | p50 ms | p99 ms | max ms | unanswered | porter |\n" + f.row()
 }

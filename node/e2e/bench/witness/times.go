@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// times collects how long the witness took to answer.
+// heartbeatStats counts heartbeats and collects the witness's response times.
 type times struct {
 	mu   sync.Mutex
 	sent int
@@ -25,7 +25,7 @@ func (t *times) add(d time.Duration) {
 	t.mu.Unlock()
 }
 
-// take gives what was collected and begins anew.
+// take returns the number of heartbeats and the sorted response times, and resets both.
 func (t *times) take() (sent int, took []time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
